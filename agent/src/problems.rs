@@ -9,8 +9,8 @@ use gossip::State;
 use records::Grants;
 use storage::volumes::Owner;
 use telemetry::alerts::{
-    APP, BACKUP, CERTIFICATE, CHANGE, CONDITION, COPY, DISK, FILE, Id, LOSS, NODE, PATH, PUBLISH,
-    REPLICATION, TASK, UPDATE, VOLUME, View,
+    APP, BACKUP, CERTIFICATE, CHANGE, CONDITION, COPY, DISK, FILE, Id, KEY, LOSS, NODE, PATH,
+    PUBLISH, REPLICATION, TASK, UPDATE, VOLUME, View,
 };
 
 use crate::error::ApiError;
@@ -187,6 +187,7 @@ fn view(
     mut ids: BTreeSet<Id>,
 ) -> View {
     add_unreachable(cluster, &mut problems);
+    add_expiring_keys(cluster, &mut problems);
     let failing = add_reported(cluster, &mut problems);
     for (app, reason) in Services::publish_failures(cluster) {
         let summary = format!("a port or host name of {app} is not served\n{reason}");
@@ -245,6 +246,17 @@ fn view(
         legacy.extend(node.is_legacy.then(|| node.name.to_owned()));
     }
     View { members, impaired, failing, legacy, published, problems, observers, silenced }
+}
+
+fn add_expiring_keys(cluster: &Cluster, problems: &mut BTreeMap<Id, String>) {
+    for (name, key) in cluster.trust.operators() {
+        let Some(state) = key.expiry_warning(cluster.clock.wall_ms()) else { continue };
+        let summary = format!(
+            "the key of operator {name} {state}\nrenew it with `quelea flock operator grant {name} \
+             --expires 90d`, or run `quelea flock operator rm {name} --retire`"
+        );
+        problems.insert(id(KEY, &name), summary);
+    }
 }
 
 /// Adds the nodes that are down, and one problem for each node at which paths are broken.

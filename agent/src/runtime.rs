@@ -246,7 +246,7 @@ fn start(
     let core = Core::new(call_sender, waker.clone());
 
     let trust = Arc::new(credentials.trust()?);
-    let tls = tls::client(&config.credentials, "node")?;
+    let tls = tls::peer(&config.credentials, trust.clone())?;
     let opener = Arc::new(Opener::new(credentials.sealing_secret()?, trust.clone(), tls));
     // `localhost` differs on each node, so it goes through the proxy too.
     let settings =
@@ -296,7 +296,7 @@ fn start(
             background,
         );
         layering = worker.bounding().to_string();
-        let tls = tls::client(&config.credentials, "node")?;
+        let tls = tls::peer(&config.credentials, trust.clone())?;
         let fetcher =
             Fetcher::new(store.clone(), tls, puller.clone(), config.api_addr(), check_space);
         // A big layer takes seconds to walk; pods do not wait for that.
@@ -308,7 +308,7 @@ fn start(
             purger: Arc::default(),
             opener: opener.clone(),
             core: core.patient(),
-            tls: tls::client(&config.credentials, "node")?,
+            tls: tls::peer(&config.credentials, trust.clone())?,
             state: config.state.clone(),
             store: store.clone(),
         };
@@ -372,7 +372,8 @@ fn start(
         name: config.name.as_str().into(),
         journal,
     };
-    let (tls, listener) = (tls::client(&config.credentials, "node")?, start_runtime("listener")?);
+    let (tls, listener) =
+        (tls::peer(&config.credentials, shared.trust.clone())?, start_runtime("listener")?);
     crate::monitor::start(start_runtime("tasks")?, &node, &shared, &tls);
     if has(Storage) && !idle {
         replicas.start(Host {

@@ -45,6 +45,7 @@ pub trait Trust: fmt::Debug + Send + Sync {
 
     /// Observes a merged record or tombstone. Returns a writer's name if the record adds, replaces
     /// or revokes its key. Gossip then revalidates that writer's records and pending updates.
+    /// A record that has become void is passed again without its body.
     fn learn(&self, record: &Record) -> Option<Arc<str>>;
 
     /// The key of the record that holds a member's public key.

@@ -82,12 +82,35 @@ fn check_key(trust: &Keyring, caller: &Caller) -> Result<Option<KeyRecord>, ApiE
         Caller::Node(peer) => (peer, trust.node(&peer.name), "node", "quelea node ls"),
     };
     let present = record.filter(|record| record.public == peer.public);
+    present.iter().try_for_each(|record| check_expiry(&peer.name, record))?;
     present.map(Some).ok_or_else(|| {
         ApiError(
             ErrorCode::KeyRevoked,
             format!("the client key of {what} {} was revoked or replaced; see `{see}`", peer.name),
         )
     })
+}
+
+/// Only the API looks at the clock: records are merged whenever they arrive, and alike on all nodes.
+fn check_expiry(name: &str, key: &KeyRecord) -> Result<(), ApiError> {
+    if !key.has_expired(host::wall_ms()) {
+        return Ok(());
+    }
+    let message = format!(
+        "the key of operator {name} has expired; an administrator can renew it with `quelea flock \
+         operator grant {name} --expires 90d`"
+    );
+    Err(ApiError(ErrorCode::KeyRevoked, message))
+}
+
+/// Refuses a record whose signer's key has expired, whoever submits it.
+pub(super) fn check_signer_expiry(
+    trust: &Keyring,
+    record: &gossip::Record,
+) -> Result<(), ApiError> {
+    let is_by_authority = record.key.starts_with("k/") && &*record.writer == records::AUTHORITY;
+    let key = trust.operator(&record.writer).filter(|_| !is_by_authority);
+    key.map_or(Ok(()), |key| check_expiry(&record.writer, &key))
 }
 
 /// Returns the caller's grants if it may use the route. Root's and nodes' grants are unrestricted.

@@ -51,7 +51,8 @@ pub(super) async fn step(State(shared): State<ServerState>, body: Body) -> Answe
     applied.map(Json).map_err(ApiError::from)
 }
 
-/// Root needs no signature, since it can read the keys from the disk.
+/// Root needs no signature, since it can read the keys from the disk. Nor does an administrator,
+/// who seals invites with them.
 pub(super) async fn recover(
     State(shared): State<ServerState>,
     Extension(caller): Extension<Caller>,
@@ -61,7 +62,9 @@ pub(super) async fn recover(
     let (dir, ring) =
         shared.core.read(|it: &Cluster| (it.credentials.dir.clone(), it.keys.text())).await?;
     let failed = |error| ApiError::new(ErrorCode::Internal, error);
-    if let Caller::Operator(peer) | Caller::Node(peer) = caller {
+    let is_admin = matches!(&caller, Caller::Operator(peer)
+        if shared.trust.operator(&peer.name).is_some_and(|key| key.is_admin()));
+    if !is_admin && let Caller::Operator(peer) | Caller::Node(peer) = caller {
         let authority = identity::tls::authority(&dir).map_err(failed)?;
         UnparsedPublicKey::new(&ED25519, authority)
             .verify(&recovery_statement(&peer.public), &signature)

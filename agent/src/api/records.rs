@@ -14,7 +14,7 @@ use records::registry::LOGIN;
 use records::{Grants, Key, SUBMISSION_BYTES_MAX, Submission, Verb, chunks};
 use serde::Deserialize;
 
-use super::access::{check_grant, check_signer};
+use super::access::{check_grant, check_signer, check_signer_expiry};
 use super::body::small_body;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
@@ -78,6 +78,9 @@ pub(super) async fn submit(
     })?;
     check_signer(&shared.trust, &record)?;
     let is_restored = restore && grants.allow(Verb::Node, None) && grants.allow(Verb::Deploy, None);
+    if !is_restored {
+        check_signer_expiry(&shared.trust, &record)?;
+    }
     let (action, taken) = shared.core.command(Submit { record, is_restored }).await?;
     let (accepted, durable) = taken?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {

@@ -1,5 +1,6 @@
-//! Ends an operator's connection when their key is revoked or its grants change. A shell, a
-//! forwarded port or a followed log is one request, which is authorized only when it starts.
+//! Ends an operator's connection when their key is revoked or expires, or its grants change. A
+//! shell, a forwarded port or a followed log is one request, which is authorized only when it
+//! starts.
 
 use std::io;
 use std::pin::Pin;
@@ -40,7 +41,7 @@ struct KeyWatch {
 
 fn grants_of(trust: &Keyring, operator: &Peer) -> Option<Grants> {
     let key = trust.operator(&operator.name).filter(|key| key.public == operator.public);
-    key.as_ref().map(Grants::of)
+    key.filter(|key| !key.has_expired(setup::host::wall_ms())).as_ref().map(Grants::of)
 }
 
 impl<S: Stream> Revocable<S> {

@@ -160,7 +160,7 @@ async fn collect(
             continue;
         }
         reserve::check(&shared.state, blob.size_bytes)?;
-        let tls = identity::tls::client(&credentials, "node").map_err(io::Error::other);
+        let tls = identity::tls::peer(&credentials, shared.trust.clone()).map_err(io::Error::other);
         let tls = tls.map_err(BackupError::io("read the node's credentials"))?;
         for (addr, node) in &holders {
             let peer = Endpoint::Https { addr: *addr, node: node.clone(), tls: tls.clone() };

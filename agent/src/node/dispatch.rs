@@ -165,6 +165,10 @@ impl Node {
             }
             // The record holds the node's overlay key.
             Some(Key::NodeKey(_)) if body.is_some() => network.peers_changed(),
+            // Its administrator is gone, and the CA's signature may still be on its way.
+            Some(key @ Key::NodeKey(_)) if cluster.signed_record(&key.to_string()).is_none() => {
+                network.peers_changed();
+            }
             Some(Key::NodeKey(name)) => {
                 out.event(format!("node/{name}"), Event::NodeEvicted { node: name.into() });
                 // The others have replaced its pods, also those that must run only once.
@@ -325,8 +329,15 @@ impl Shell for Node {
         let Self { cluster, images, network, releases, out, .. } = self;
         let person = releases.person_of(&record);
         let name = record.key.split_once('/').map_or("", |(_, name)| name).to_owned();
-        let result =
-            super::releases::publish(record, is_confirmation, person, cluster, images, network, out);
+        let result = super::releases::publish(
+            record,
+            is_confirmation,
+            person,
+            cluster,
+            images,
+            network,
+            out,
+        );
         // The next record may need a port that this one frees.
         self.pump();
         result.err().map(|error| format!("{name} was refused: {error}"))

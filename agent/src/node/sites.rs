@@ -227,6 +227,8 @@ fn candidates(cluster: &Cluster, network: &Network) -> Vec<Candidate> {
     let candidate = |name: String| {
         let record = cluster.nodes.get(&name).filter(|record| record.site_port != 0)?;
         let key = cluster.gossip().get(&Key::NodeKey(&name).to_string())?;
+        // Other sites know only the CA, and not its administrators.
+        let key = Some(key).filter(|key| &*key.writer == records::AUTHORITY)?;
         let label = record.labels.get(sites::LABEL);
         let at_port = |ip: IpAddr| SocketAddr::new(ip, record.site_port);
         let public = label.and_then(|text| text.parse().ok().or(text.parse().ok().map(at_port)));

@@ -294,12 +294,16 @@ impl Replica {
         ctx.out.push(Output::Event(Event::Dropped { key }));
     }
 
-    /// Drops the records that a writer's current key did not sign.
+    /// Drops the records that a writer's current key did not sign. If one of them holds another
+    /// writer's key, that writer's records follow.
     fn revalidate_writer(&mut self, writer: &str, ctx: &mut MapCtx<'_>) {
         for key in self.store.written_by(writer) {
-            let void = self.store.by_hash(key).is_some_and(|r| !self.trust.admits(&r));
-            if void {
-                self.drop_record(key, ctx);
+            let void = self.store.by_hash(key).filter(|record| !self.trust.admits(record));
+            let Some(void) = void.map(Cow::into_owned) else { continue };
+            self.drop_record(key, ctx);
+            if let Some(dependent) = self.trust.learn(&Record { body: None, ..void }) {
+                self.revalidate_writer(&dependent, ctx);
+                self.rekeyed.push(dependent);
             }
         }
     }

@@ -17,6 +17,20 @@ pub enum Role {
     Node,
     /// A TLS client.
     Operator,
+    /// An administrator, who issues certificates of the other two roles.
+    Issuer,
+}
+
+struct PublicKey<'a>(&'a [u8]);
+
+impl PublicKeyData for PublicKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ED25519
+    }
 }
 
 struct Signer(Ed25519KeyPair);
@@ -43,14 +57,14 @@ impl SigningKey for Signer {
 /// [`Error::Create`].
 pub fn authority(flock: &str, seed: &[u8; 32]) -> Result<String, Error> {
     let mut params = params(&format!("quelea flock {flock}"), Vec::new())?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let certificate = params.self_signed(&Signer(ed25519::pair(seed))).map_err(Error::Create)?;
     Ok(pem::certificate(certificate.der()))
 }
 
-/// Issues a certificate, in DER, for the key with this seed. `ca` is the CA's certificate in DER.
-/// The first of the DNS `names` is also the common name.
+/// Issues a certificate, in DER, for a public key. `ca` is the certificate of the CA or of an
+/// administrator, in DER. The first of the DNS `names` is also the common name.
 ///
 /// # Errors
 /// [`Error::Create`].
@@ -59,7 +73,7 @@ pub fn issue(
     ca_key: Ed25519KeyPair,
     role: Role,
     names: &[String],
-    seed: &[u8; 32],
+    public: &[u8],
 ) -> Result<Vec<u8>, Error> {
     let issuer = Issuer::from_ca_cert_der(&ca.into(), Signer(ca_key)).map_err(Error::Create)?;
     let mut params = params(names.first().map_or("", String::as_str), names.to_vec())?;
@@ -69,10 +83,15 @@ pub fn issue(
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
         }
         Role::Operator => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        Role::Issuer => Vec::new(),
     };
+    if role == Role::Issuer {
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    }
     // Strict verifiers require it, such as Python's since 3.13.
     params.use_authority_key_identifier_extension = true;
-    let certificate = params.signed_by(&Signer(ed25519::pair(seed)), &issuer);
+    let certificate = params.signed_by(&PublicKey(public), &issuer);
     Ok(certificate.map_err(Error::Create)?.der().to_vec())
 }
 

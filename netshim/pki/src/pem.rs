@@ -38,6 +38,15 @@ pub fn read_certificate(text: &[u8]) -> Result<CertificateDer<'static>, Error> {
     CertificateDer::from_pem_slice(text).map_err(|_| Error::NoCertificate)
 }
 
+/// The certificates in `text` up to the first damaged block.
+///
+/// # Errors
+/// [`Error::NoCertificate`].
+pub fn read_chain(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let chain = Vec::from_iter(CertificateDer::pem_slice_iter(text).map_while(Result::ok));
+    if chain.is_empty() { Err(Error::NoCertificate) } else { Ok(chain) }
+}
+
 /// The first private key in `text`.
 ///
 /// # Errors

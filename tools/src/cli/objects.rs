@@ -10,8 +10,13 @@ use super::{ShortScope, Watch};
 /// `quelea flock operator`.
 #[derive(Subcommand, Debug)]
 pub enum Operator {
-    /// List operators and their permissions
+    /// List operators with their permissions and expiry
     Ls,
+    /// Create your private key, and print the public key for `quelea flock operator add --key`
+    Keygen {
+        /// Directory for the key, which becomes your bundle; an existing key is kept
+        dir: PathBuf,
+    },
     /// Add an operator and write their bundle
     Add {
         /// Name of the operator
@@ -19,10 +24,15 @@ pub enum Operator {
         /// Directory for the bundle, which the new operator passes to --flock
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
+        /// Their public key, from `quelea flock operator keygen`; the bundle then holds no secret
+        #[arg(long, value_name = "KEY")]
+        key: Option<bundle::PublicKey>,
         #[command(flatten)]
         granted: GrantArgs,
     },
     /// Replace an operator's permissions; their key stays valid
+    ///
+    /// With --expires alone, the permissions stay. Without it, the expiry stays.
     Grant {
         /// Name of the operator
         name: String,
@@ -30,9 +40,15 @@ pub enum Operator {
         granted: GrantArgs,
     },
     /// Revoke an operator's key; their records are signed again with yours
+    ///
+    /// Lists the secrets that the key could read. Revoking an administrator also revokes the
+    /// operators that they have added or changed.
     Rm {
         /// Name of the operator
         name: String,
+        /// The key was not stolen: keep its rollback targets, and an administrator's operators
+        #[arg(long)]
+        retire: bool,
     },
 }
 
@@ -216,11 +232,23 @@ pub struct GrantArgs {
     /// With --read-only: allow no reading of logs either
     #[arg(long, requires = "read_only")]
     pub no_logs: bool,
+    /// Allow everything, also managing operators and inviting nodes without ca.key
+    #[arg(long, conflicts_with_all = ["verbs", "namespaces", "read_only"])]
+    pub admin: bool,
+    /// When the key stops working: 90d, 2027-06-30 (at 00:00 UTC), or never
+    #[arg(long, value_name = "TIME", value_parser = expiry)]
+    pub expires: Option<u64>,
     #[command(flatten)]
     short_scope: ShortScope,
 }
 
 impl GrantArgs {
+    /// Whether an expiry is given, and no permission.
+    pub fn is_expiry_only(&self) -> bool {
+        let has_rights = !self.verbs.is_empty() || !self.namespaces.is_empty() || self.read_only;
+        self.expires.is_some() && !has_rights && !self.admin
+    }
+
     /// Returns a key record with these permissions.
     pub fn record(&self) -> records::KeyRecord {
         let verbs = self.verbs.iter().map(|verb| verb.as_str());
@@ -233,6 +261,10 @@ impl GrantArgs {
             ..records::KeyRecord::default()
         }
     }
+}
+
+fn expiry(text: &str) -> Result<u64, InvalidValue> {
+    super::spellings::expiry(text, identity::wall_ms())
 }
 
 fn verb(text: &str) -> Result<records::Verb, InvalidValue> {

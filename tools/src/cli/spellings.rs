@@ -36,6 +36,8 @@ pub(crate) enum InvalidValue {
     PortMapping { text: String, outside: String, inside: String },
     #[error("expected one of {}", records::Verb::ALL.map(records::Verb::as_str).join(", "))]
     Verb,
+    #[error("expected a time in the future, such as 90d, 12h or 2027-06-30, or `never`")]
+    Expiry,
 }
 
 /// Unix time has ten digits from 2001 to 2286. A shorter number may be a duration without a unit.
@@ -66,6 +68,17 @@ pub(crate) fn moment(text: &str, now_ms: u64) -> anyhow::Result<String> {
 /// Parses a number of seconds or a duration, rounded up to whole seconds.
 pub(crate) fn seconds(text: &str) -> Result<u64, InvalidValue> {
     text.trim().parse().or_else(|_| Ok(units::duration_ms(text)?.div_ceil(1_000)))
+}
+
+/// Parses `--expires` into Unix milliseconds, and `never` into 0. A duration needs its unit.
+pub(crate) fn expiry(text: &str, now_ms: u64) -> Result<u64, InvalidValue> {
+    if text == "never" {
+        return Ok(0);
+    }
+    let moment_s = pki::rfc3339(text).or_else(|| pki::rfc3339(&format!("{text}T00:00:00Z")));
+    let duration_ms = units::duration_ms(text).ok().filter(|_| text.ends_with(char::is_alphabetic));
+    let at_ms = moment_s.map(|at_s| at_s * 1_000).or_else(|| now_ms.checked_add(duration_ms?));
+    at_ms.filter(|at_ms| *at_ms > now_ms).ok_or(InvalidValue::Expiry)
 }
 
 /// Parses `--tail`. `all` (Docker) and `-1` (kubectl) select all lines.
@@ -184,6 +197,19 @@ mod tests {
         ] {
             let error = moment(text, 0).unwrap_err().to_string();
             assert!(error.contains(hint), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_expiry_is_a_duration_or_a_date_in_the_future() {
+        const DAY_MS: u64 = 86_400_000;
+        for (text, day) in
+            [("never", 0), ("90d", 100), ("1970-01-21", 20), ("1970-01-21T00:00:00Z", 20)]
+        {
+            assert_eq!(expiry(text, 10 * DAY_MS), Ok(day * DAY_MS), "{text}");
+        }
+        for text in ["", "90", "0s", "-1d", "1970-01-02", "soon"] {
+            assert_eq!(expiry(text, 10 * DAY_MS), Err(InvalidValue::Expiry), "{text}");
         }
     }
 }

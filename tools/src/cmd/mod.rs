@@ -108,6 +108,9 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
         Command::Flock(FlockAction::Init { dir, name, operator, pods }) => {
             init::flock(format, &dir, (&name, &operator), pods.as_deref())?;
         }
+        Command::Flock(FlockAction::Operator(crate::cli::Operator::Keygen { dir })) => {
+            flock::operator::keygen(format, &dir)?
+        }
         Command::Flock(FlockAction::Key(KeyAction::Export { file })) => {
             flock::keys::export(global, &file)?
         }

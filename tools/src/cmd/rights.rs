@@ -221,6 +221,13 @@ async fn shows_shared_volume(context: &Context, command: &Command) -> Result<boo
 /// Refuses a command for which the operator lacks a right. Names have their namespaces by now.
 pub(super) async fn check(context: &Context, command: &mut Command) -> Result<()> {
     let need = need(command);
+    let is_about_keys = matches!(command, Command::Flock(FlockAction::Operator(_)));
+    if (need != Access::Nothing || is_about_keys) && !context.is_root() {
+        context.warn_of_expiry().await?;
+    }
+    if need != Access::Nothing {
+        context.refresh_known_nodes().await;
+    }
     let names_nothing = context.namespace.is_none() && scope::names(command).1.is_empty();
     let is_list = need == Access::Read && names_nothing && !matches!(command, Command::Events(_));
     // Root sees everything, and is refused only what takes the operator's key.

@@ -111,9 +111,7 @@ impl Backup {
         }
         let trust =
             Keyring::new(identity::tls::authority(&self.flock())?, Signatures::ed25519(None));
-        for record in records.iter().filter(|r| r.key.starts_with("k/") && trust.admits(r)) {
-            trust.learn(record);
-        }
+        trust.learn_all(&records);
         if let Some(bad) = records.iter().find(|record| !trust.admits(record)) {
             bail!(
                 "{}: the record {} has no valid signature, so the backup was altered: use another \

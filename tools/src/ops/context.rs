@@ -11,7 +11,6 @@ use client::API_PORT;
 use client::routes;
 use client::types::{Nodes, Pod};
 use client::{Endpoint, only};
-use gossip::Trust as _;
 use identity::OperatorKey;
 
 use super::dev_flocks;
@@ -222,9 +221,9 @@ impl Context {
     /// There is no bundle, or the node does not answer.
     pub async fn trust(&self) -> Result<records::Keyring> {
         let trust = records::Keyring::new(self.authority()?, records::Signatures::ed25519(None));
-        for record in self.fetch("k/").await?.0.iter().filter(|record| trust.admits(record)) {
-            trust.learn(record);
-        }
+        trust.learn_all(&self.fetch("k/").await?.0);
+        // A bundle may be read-only, as in a pod.
+        let _ = identity::known_nodes::remember(self.bundle_dir()?, &trust);
         Ok(trust)
     }
 

@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result};
 use client::routes;
-use client::types::{Node, Nodes};
+use client::types::{GossipKeys, Node, Nodes};
+use hyper::Method;
 use identity::base64;
+use identity::rotation::Ring;
 use identity::tls::curl_pin;
 
 use super::context::Context;
@@ -39,8 +41,7 @@ pub async fn invite(
 ) -> Result<Invitation> {
     let labels = node::labels(labels)?;
     records::check_labels(&labels)?;
-    let bundle = context.bundle()?;
-    bundle.authority()?;
+    let bundle = context.issuer().await?;
     let known: Nodes = context.endpoint.get(&routes::nodes()).await?;
     is_free(&known, name)?;
     let trust = context.trust().await?;
@@ -56,7 +57,13 @@ pub async fn invite(
     let seeds: Vec<Seed> =
         contacted.into_iter().chain(others).filter_map(seed).take(NODES_MAX).collect();
     let first = seeds.first().context("no node has announced its API address yet: try again")?;
-    let invited = bundle.invite(name, labels, valid_ms)?;
+    let invited = if bundle.authority().is_ok() {
+        bundle.invite(name, labels, valid_ms)?
+    } else {
+        let path = routes::recover_keys();
+        let keys: GossipKeys = context.endpoint.json(Method::POST, &path, client::empty()).await?;
+        bundle.invite_with(name, labels, valid_ms, &Ring::from_text(&keys.ring)?)?
+    };
     let half = base64::encode_url(&invited.half);
     let by_curl = by_curl(first, &seeds, &invited.ticket, &half);
     let installed = installed(&seeds, &invited.ticket, &half);

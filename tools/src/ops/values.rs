@@ -1,5 +1,6 @@
 //! Secrets and configs: values for containers that do not belong in an image.
 
+pub mod operators;
 mod provenance;
 pub mod source;
 pub mod staged;
@@ -182,12 +183,12 @@ pub fn readers(record: &Record, ring: &Keyring) -> Vec<String> {
     nodes.map(|(name, _)| name.to_string()).collect()
 }
 
-/// The secrets that a node could read, which must be rotated if the machine is lost.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// The secrets that a node or a key could read, which must be rotated if it is lost.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Readable {
-    secrets: Vec<String>,
+    pub secrets: Vec<String>,
     /// Registry prefixes.
-    logins: Vec<String>,
+    pub logins: Vec<String>,
 }
 
 impl Readable {

@@ -39,7 +39,7 @@ codes! {
     InvalidSpec = 400,
     /// The caller lacks a grant, or the route is for another kind of caller.
     Forbidden = 403,
-    /// The caller's key was removed or replaced.
+    /// The caller's key was removed or replaced, or has expired.
     KeyRevoked = 403,
     /// The invite is malformed or not of this flock.
     InvalidInvite = 403,

@@ -401,7 +401,7 @@ routes! {
         RotateKeys, rotate_keys(): POST "/v1/keys",
             Grant(Verb::Node), Entry("rotate", "keys/{self}"),
             "the key rotation step" => "the gossip keys' status";
-        /// Internal to `quelea flock key recover`: gives the gossip keys to the holder of `ca.key`.
+        /// Internal to `quelea`: gives the gossip keys to administrators and for `ca.key`.
         RecoverKeys, recover_keys(): POST "/v1/keys/recover",
             Grant(Verb::Node), Entry("recover", "keys/{self}"),
             "the CA's signature for the caller's key" => "GossipKeys";

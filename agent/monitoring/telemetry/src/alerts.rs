@@ -17,6 +17,7 @@ use tasks::duty::{Candidate, Duty};
 pub const APP: &str = "AppDegraded";
 pub const BACKUP: &str = "BackupFailing";
 pub const CHANGE: &str = "ChangeUnfinished";
+pub const KEY: &str = "OperatorKeyExpiring";
 pub const LOSS: &str = "VolumeLost";
 pub const NODE: &str = "NodeDown";
 pub const PATH: &str = "PortUnreachable";
@@ -31,7 +32,7 @@ pub const COPY: &str = "VolumeCopyFailing";
 pub const DISK: &str = "DiskFilling";
 pub const FILE: &str = "MountedFileChanged";
 pub const VOLUME: &str = "VolumeFilling";
-pub const NAMES: [&str; 16] = [
+pub const NAMES: [&str; 17] = [
     APP,
     BACKUP,
     CERTIFICATE,
@@ -40,6 +41,7 @@ pub const NAMES: [&str; 16] = [
     FILE,
     NODE,
     CONDITION,
+    KEY,
     PATH,
     PUBLISH,
     TASK,

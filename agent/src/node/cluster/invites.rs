@@ -4,9 +4,10 @@
 use std::net::SocketAddr;
 
 use compact::BTreeMap;
+use gossip::Trust as _;
 use identity::invite::Invite;
 use identity::{KEYRING_FILE, hex, read_text, rotation};
-use records::Key;
+use records::{Key, KeyRecord};
 
 use super::Cluster;
 use crate::node::Error;
@@ -43,6 +44,9 @@ impl Cluster {
             Some(held) if held.order(record).is_ge() => return Err(Error::InviteRevoked { name }),
             _ => {}
         }
+        if !self.trust.admits(record) {
+            return Err(Error::InviteRevoked { name });
+        }
         if self.nodes.contains_key(&name) {
             return Err(Error::NodeNameTaken { name });
         }
@@ -67,13 +71,22 @@ impl Cluster {
             .into_iter()
             .map(own)
             .collect::<Result<BTreeMap<_, _>, identity::Error>>()?;
-        let operators = self.gossip().range("k/o/").take(OPERATORS_MAX);
-        let keyring: Vec<String> = std::iter::once(record.clone())
-            .chain(operators)
+        // The keys of the node and of its seeds may rest on those of administrators.
+        let operators = |are_admins: bool| {
+            self.gossip().range("k/o/").filter(move |record| {
+                let key = record.key.strip_prefix("k/o/").and_then(|it| self.trust.operator(it));
+                key.is_some_and(|key| key.is_admin() == are_admins)
+            })
+        };
+        let keyring: Vec<String> = operators(true)
+            .chain([record.clone()])
+            .chain(operators(false).take(OPERATORS_MAX))
             .map(|record| hex::encode(&record.encode()))
             .collect();
         files.insert(KEYRING_FILE.into(), keyring.join("\n") + "\n");
-        files.insert("node.pem".into(), pki::pem::certificate(&invite.certificate));
+        let admin = self.trust.operator(&record.writer).filter(KeyRecord::is_admin);
+        let chain = [invite.certificate.clone()].into_iter().chain(admin.map(|key| key.issuer));
+        files.insert("node.pem".into(), chain.map(|der| pki::pem::certificate(&der)).collect());
         files.insert(rotation::FILE.into(), self.keys.text());
         Ok(files)
     }

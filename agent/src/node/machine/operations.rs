@@ -204,7 +204,8 @@ impl Machine {
 
 /// The public keys and names of the operators who have this right in the whole flock.
 fn operators_with(verb: records::Verb, cluster: &Cluster) -> Vec<([u8; 32], String)> {
-    let operators = cluster.trust.operators();
+    let mut operators = cluster.trust.operators();
+    operators.retain(|(_, record)| !record.has_expired(cluster.clock.wall_ms()));
     let allowed =
         operators.iter().filter(|(_, record)| records::Grants::of(record).allow(verb, None));
     let key = |record: &records::KeyRecord| record.public.as_slice().try_into().ok();

@@ -41,6 +41,7 @@ fn add_own_features(config: &NodeConfig, features: &mut Features) {
         records::backup::FEATURE,
         releases::FEATURE,
         tasks::duty::FEATURE,
+        records::KeyRecord::FEATURE,
         records::NodeSettings::FEATURE,
         records::storage_class::ISCSI_FEATURE,
     ] {

@@ -235,7 +235,7 @@ fn start_supervisor(
     if cfg!(test) {
         return Ok(None);
     }
-    let tls = tls::client(&cluster.config.credentials, "node")?;
+    let tls = tls::peer(&cluster.config.credentials, cluster.trust.clone())?;
     let secret = cluster.credentials.sealing_secret()?;
     let cgroup = pods.host.ingress_cgroup();
     let started_s = cluster.clock.wall_ms().saturating_sub(cluster.clock.now_us() / 1000) / 1000;

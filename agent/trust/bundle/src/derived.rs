@@ -10,9 +10,9 @@ use identity::{
     write_public, write_secret,
 };
 use pki::ed25519::key_pem;
-use records::{Key, KeyRecord};
+use records::{AUTHORITY, Key, KeyRecord};
 
-use super::{Bundle, key_record, new_key};
+use super::{Bundle, PublicKey, new_key};
 
 /// The files of the CA and of the first operator, each with whether it is secret.
 const AUTHORITY_FILES: [(&str, bool); 4] =
@@ -32,20 +32,34 @@ impl Bundle {
         granted: &KeyRecord,
         dir: &Path,
     ) -> Result<Record, Error> {
+        let record = self.write_operator(name, granted, None, dir)?;
+        self.certify(Key::OperatorKey(name), Some(&record))
+    }
+
+    /// Writes the bundle of [`Bundle::issue_operator`], and returns the key record for the caller
+    /// to certify. With a `public` key, the bundle lacks `operator.key`, which its operator has.
+    pub fn write_operator(
+        &self,
+        name: &str,
+        granted: &KeyRecord,
+        public: Option<PublicKey>,
+        dir: &Path,
+    ) -> Result<KeyRecord, Error> {
         for name in std::iter::once(name).chain(granted.namespaces.iter().map(String::as_str)) {
             if !name_is_valid(name) {
                 return Err(Error::Name { name: name.into() });
             }
         }
         refuse_existing(dir)?;
-        let key = new_key()?;
-        let cert = self.issue_to_operator(name, &key)?;
+        let seed = new_key()?;
+        let record = public.unwrap_or(PublicKey::of_seed(&seed)).record().with_rights_of(granted);
+        let cert = self.issue_to_operator(name, &record.public)?;
         make_private_dir(dir)?;
-        write_secret(&dir.join("operator.key"), key_pem(&key).as_bytes())?;
+        if public.is_none() {
+            write_secret(&dir.join("operator.key"), key_pem(&seed).as_bytes())?;
+        }
         write_public(&dir.join("operator.pem"), cert.as_bytes())?;
         write_public(&dir.join("ca.pem"), &read(&self.dir.join("ca.pem"))?)?;
-        let granted = key_record(&key).with_rights_of(granted);
-        let record = self.certify(Key::OperatorKey(name), Some(&granted))?;
         write_public(&dir.join("flock.json"), &info_json(&self.info))?;
         Ok(record)
     }
@@ -64,8 +78,8 @@ impl Bundle {
     }
 
     /// Creates the bundle of a restored flock: the same CA and operators, but a new gossip key, so
-    /// that the old and new flock cannot talk. All node keys are revoked. `known` holds key records
-    /// that other bundles issued.
+    /// that the old and new flock cannot talk. All node keys are revoked. `known` holds verified
+    /// key records that other bundles issued; the CA signs those of administrators again.
     ///
     /// # Errors
     /// [`Error::FlockExists`], [`Error::NoAuthority`]; or a file cannot be read or written.
@@ -78,7 +92,8 @@ impl Bundle {
         random(&mut secret)?;
         write_secret(&dir.join("gossip.key"), hex::encode(&secret).as_bytes())?;
         let mut newest: BTreeMap<String, Record> = BTreeMap::new();
-        for record in self.keyring()?.iter().chain(known) {
+        let own = self.keyring()?;
+        for record in own.iter().filter(|record| &*record.writer == AUTHORITY).chain(known) {
             let stored = newest.get(&*record.key);
             if stored.is_none_or(|stored| stored.rev < record.rev) {
                 newest.insert(record.key.to_string(), record.clone());
@@ -90,10 +105,13 @@ impl Bundle {
         let mut id = [0; 16];
         random(&mut id)?;
         let info = FlockInfo { id: hex::encode(&id), ..self.info.clone() };
-        let bundle = Self { dir: dir.into(), info };
-        for record in newest.values().filter(|record| !record.is_tombstone()) {
-            if let Some(key @ Key::NodeKey(_)) = Key::parse(&record.key) {
-                bundle.certify(key, None)?;
+        let bundle = Self { dir: dir.into(), info, issuer: None };
+        for record in newest.values() {
+            let Some(key) = Key::parse(&record.key) else { continue };
+            let is_node = matches!(key, Key::NodeKey(_));
+            if (is_node && !record.is_tombstone()) || &*record.writer != AUTHORITY {
+                let body = record.body.as_deref().filter(|_| !is_node);
+                bundle.certify(key, body.and_then(|it| KeyRecord::decode(it).ok()).as_ref())?;
             }
         }
         write_public(&dir.join("flock.json"), &info_json(&bundle.info))?;
@@ -194,6 +212,24 @@ mod tests {
             "the old machine of that name"
         );
         assert!(trust.node("n2").is_none());
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn restored_flock_trusts_the_operators_of_an_administrator_in_any_order() {
+        let dir = scratch::temp_dir("succeed-admin");
+        let old = Bundle::create(&dir.join("old"), "b", "alice").unwrap();
+        let all = KeyRecord::default();
+        let mut key = old.write_operator("zoe", &all, None, &dir.join("zoe")).unwrap();
+        key.issuer = old.issue_to_admin("zoe", &key.public).unwrap();
+        old.certify(Key::OperatorKey("zoe"), Some(&key)).unwrap();
+        let zoe = Bundle::open(&dir.join("zoe")).unwrap().with_issuer(key.issuer);
+        let bob = zoe.issue_operator("bob", &all, &dir.join("bob")).unwrap();
+        assert_eq!(&*bob.writer, "zoe");
+        let new = old.create_successor(std::slice::from_ref(&bob), &dir.join("new")).unwrap();
+        let keyring = new.keyring().unwrap();
+        assert!(keyring.iter().all(|record| &*record.writer == AUTHORITY));
+        assert!(keyring.iter().any(|record| record.key == bob.key && record.body == bob.body));
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

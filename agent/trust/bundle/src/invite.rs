@@ -3,6 +3,7 @@
 use compact::BTreeMap;
 use gossip::Record;
 use identity::invite::{Invite, node_key};
+use identity::rotation::Ring;
 use identity::{Error, name_is_valid, random};
 use records::{Key, KeyRecord};
 
@@ -30,6 +31,18 @@ impl Bundle {
         labels: BTreeMap<String, String>,
         valid_ms: u64,
     ) -> Result<InviteBundle, Error> {
+        self.authority()?;
+        self.invite_with(name, labels, valid_ms, &self.keys()?)
+    }
+
+    /// As [`Bundle::invite`], with the gossip keys, which an administrator's bundle lacks.
+    pub fn invite_with(
+        &self,
+        name: &str,
+        labels: BTreeMap<String, String>,
+        valid_ms: u64,
+        keys: &Ring,
+    ) -> Result<InviteBundle, Error> {
         if !name_is_valid(name) {
             return Err(Error::Name { name: name.into() });
         }
@@ -38,11 +51,10 @@ impl Bundle {
         random(&mut other)?;
         let key = node_key(&half, &other);
         let cert = self.issue_to_node(name, &key)?;
-        let keys = self.keys()?;
         let record: Record =
             self.certify(Key::NodeKey(name), Some(&KeyRecord { labels, ..key_record(&key) }))?;
         let expires_ms = gossip::wall_ms().saturating_add(valid_ms);
-        let ticket = Invite::new(expires_ms, other, cert, &record).seal(&keys)?;
+        let ticket = Invite::new(expires_ms, other, cert, &record).seal(keys)?;
         Ok(InviteBundle { ticket, half, expires_ms })
     }
 }

@@ -6,6 +6,7 @@
 
 mod derived;
 mod invite;
+mod public_key;
 #[cfg(test)]
 mod trust_tests;
 
@@ -26,11 +27,17 @@ use records::sealed::SealingSecret;
 use records::{AUTHORITY, Key, KeyRecord};
 
 pub use invite::InviteBundle;
+pub use public_key::PublicKey;
+
+/// A key record that is further ahead of the clock was signed so that nobody can replace it.
+const AHEAD_MS_MAX: u64 = 86_400_000;
 
 /// The directory with a flock's root secrets.
 pub struct Bundle {
     dir: PathBuf,
     pub info: FlockInfo,
+    /// An administrator's [`KeyRecord::issuer`]. Their own key then signs in place of `ca.key`.
+    issuer: Option<Vec<u8>>,
 }
 
 impl Bundle {
@@ -68,9 +75,9 @@ impl Bundle {
         random(&mut id)?;
         let (id, name, pods) = (hex::encode(&id), name.into(), range.to_string());
         let info = FlockInfo { id, name, pods, unknown: Default::default() };
-        let bundle = Self { dir: dir.into(), info };
+        let bundle = Self { dir: dir.into(), info, issuer: None };
         let operator_key = new_key()?;
-        let cert = bundle.issue_to_operator(operator, &operator_key)?;
+        let cert = bundle.issue_to_operator(operator, &ed25519::public_key(&operator_key))?;
         write_secret(&dir.join("operator.key"), key_pem(&operator_key).as_bytes())?;
         write_public(&dir.join("operator.pem"), cert.as_bytes())?;
         let record = key_record(&operator_key).with_rights_of(&KeyRecord::default());
@@ -85,11 +92,27 @@ impl Bundle {
     /// # Errors
     /// [`Error::NoAuthority`] for an operator's reduced bundle, which has no `ca.key`.
     pub fn certify(&self, key: Key<'_>, record: Option<&KeyRecord>) -> Result<Record, Error> {
+        self.certify_after(key, record, None)
+    }
+
+    /// As [`Bundle::certify`], for a key record of the flock that another bundle may have signed.
+    pub fn certify_after(
+        &self,
+        key: Key<'_>,
+        record: Option<&KeyRecord>,
+        held: Option<&Record>,
+    ) -> Result<Record, Error> {
+        let now_ms = gossip::wall_ms();
+        let held = held.filter(|held| held.rev < now_ms + AHEAD_MS_MAX);
+        if self.issuer.is_some() {
+            let operator = identity::OperatorKey::open(&self.dir)?;
+            return Ok(operator.record(&key.to_string(), held, record.map(KeyRecord::encode)));
+        }
         let authority = signing_key(&self.authority()?)?;
         let mut known = read_keyring(&self.dir)?;
         let key = key.to_string();
         let last = known.iter().position(|r| *r.key == key).map(|at| known.remove(at));
-        let now_ms = gossip::wall_ms();
+        let last = last.into_iter().chain(held.cloned()).max_by_key(|last| last.rev);
         // Revisions follow the clock, so a reissued record wins even if the keyring file was lost.
         let rev = last.as_ref().map_or(0, |last| last.rev + 1).max(now_ms);
         let prev = last.map_or(0, |last| last.hash);
@@ -100,6 +123,21 @@ impl Bundle {
         known.push(record.clone());
         write_keyring(&self.dir, &known)?;
         Ok(record)
+    }
+
+    /// The bundle of an administrator, given the [`KeyRecord::issuer`] of their key record.
+    #[must_use]
+    pub fn with_issuer(self, issuer: Vec<u8>) -> Self {
+        Self { issuer: Some(issuer), ..self }
+    }
+
+    /// The [`KeyRecord::issuer`] that makes an operator an administrator.
+    ///
+    /// # Errors
+    /// [`Error::NoAuthority`].
+    pub fn issue_to_admin(&self, name: &str, public: &[u8]) -> Result<Vec<u8>, Error> {
+        self.authority()?;
+        self.issue(Role::Issuer, &[format!("{name}.admin.quelea")], public)
     }
 
     /// The path of the CA's key.
@@ -133,7 +171,7 @@ impl Bundle {
 
     /// Reads a bundle made by [`Bundle::create`].
     pub fn open(dir: &Path) -> Result<Self, Error> {
-        Ok(Self { dir: dir.into(), info: read_info(dir)? })
+        Ok(Self { dir: dir.into(), info: read_info(dir)?, issuer: None })
     }
 
     /// The flock's gossip keys, after the last rotation.
@@ -193,7 +231,7 @@ impl Bundle {
         keyring.retain(|record| match Key::parse(&record.key) {
             Some(Key::NodeKey(node)) => node == name,
             // The node learns of revocations by gossip.
-            _ => !record.is_tombstone(),
+            _ => !record.is_tombstone() && &*record.writer == AUTHORITY,
         });
         write_keyring(dir, &keyring)?;
         write_public(&dir.join("flock.json"), &info_json(&self.info))
@@ -203,18 +241,21 @@ impl Bundle {
     fn issue_to_node(&self, name: &str, seed: &[u8; 32]) -> Result<Vec<u8>, Error> {
         // All nodes share the second name, because Prometheus verifies one server name per job.
         let names = [format!("{name}{NODE_SUFFIX}"), NODE_SUFFIX[1..].to_owned()];
-        self.issue(Role::Node, &names, seed)
+        self.issue(Role::Node, &names, &ed25519::public_key(seed))
     }
 
-    /// An operator's certificate, in PEM.
-    fn issue_to_operator(&self, name: &str, seed: &[u8; 32]) -> Result<String, Error> {
-        let names = [format!("{name}{OPERATOR_SUFFIX}")];
-        Ok(pem::certificate(&self.issue(Role::Operator, &names, seed)?))
+    /// An operator's certificate in PEM, followed by that of an administrator who issues it.
+    fn issue_to_operator(&self, name: &str, public: &[u8]) -> Result<String, Error> {
+        let own = self.issue(Role::Operator, &[format!("{name}{OPERATOR_SUFFIX}")], public)?;
+        Ok(std::iter::once(&own).chain(&self.issuer).map(|der| pem::certificate(der)).collect())
     }
 
-    fn issue(&self, role: Role, names: &[String], seed: &[u8; 32]) -> Result<Vec<u8>, Error> {
-        let ca_key = signing_key(&self.authority()?)?;
-        Ok(flock::issue(&read_cert(&self.dir.join("ca.pem"))?, ca_key, role, names, seed)?)
+    fn issue(&self, role: Role, names: &[String], public: &[u8]) -> Result<Vec<u8>, Error> {
+        let (key, issuer) = match &self.issuer {
+            Some(issuer) => (self.dir.join("operator.key"), issuer.clone()),
+            None => (self.authority()?, read_cert(&self.dir.join("ca.pem"))?.to_vec()),
+        };
+        Ok(flock::issue(&issuer, signing_key(&key)?, role, names, public)?)
     }
 }
 

@@ -21,6 +21,7 @@ mod files;
 pub mod transfer;
 
 pub mod invite;
+pub mod known_nodes;
 mod operator;
 pub mod pinned;
 pub mod range;

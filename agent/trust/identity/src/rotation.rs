@@ -183,6 +183,12 @@ impl Ring {
             .map_err(|error| Error::Credential { path: path.into(), reason: error.to_string() })
     }
 
+    /// The inverse of [`Ring::text`].
+    pub fn from_text(text: &str) -> Result<Self, Error> {
+        let malformed = |reason: String| Error::Malformed { what: "gossip keys", reason };
+        Self::parse(text).map_err(|error| malformed(error.to_string()))
+    }
+
     /// The ring that is furthest in its rotations.
     pub fn latest(rings: impl IntoIterator<Item = Option<Self>>) -> Option<Self> {
         rings.into_iter().flatten().max_by_key(|ring| (ring.epoch, ring.used, ring.keys.len()))

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::Resumption;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::ring::{cipher_suite, kx_group, sign::any_eddsa_type};
 use rustls::crypto::{
     CryptoProvider, GetRandomFailed, KeyProvider, SecureRandom, WebPkiSupportedAlgorithms,
@@ -15,6 +15,7 @@ use rustls::sign::SigningKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 
 use crate::Error;
+use crate::known_nodes::{Source, Verifier};
 use crate::{NODE_SUFFIX, OPERATOR_SUFFIX};
 
 /// The client of a connection, identified by its certificate or by the unix socket.
@@ -95,10 +96,24 @@ pub fn server(credentials: &Path) -> Result<Arc<ServerConfig>, Error> {
 
 /// The TLS configuration for calling nodes. `who` is `node` or `operator`.
 pub fn client(credentials: &Path, who: &str) -> Result<Arc<ClientConfig>, Error> {
+    client_with(credentials, who, Source::Bundle(credentials.into()))
+}
+
+/// The TLS configuration with which a running node calls the others.
+pub fn peer(credentials: &Path, ring: Arc<records::Keyring>) -> Result<Arc<ClientConfig>, Error> {
+    client_with(credentials, "node", Source::Keyring(ring))
+}
+
+fn client_with(credentials: &Path, who: &str, keys: Source) -> Result<Arc<ClientConfig>, Error> {
+    let chain = WebPkiServerVerifier::builder_with_provider(roots(credentials)?, provider())
+        .build()
+        .map_err(|e| Error::Certificate { reason: e.to_string() })?;
+    let verifier = Arc::new(Verifier { chain, keys });
     let (chain, key) = identity(credentials, who)?;
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_root_certificates(roots(credentials)?)
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
         .with_client_auth_cert(chain, key)?;
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
@@ -162,9 +177,9 @@ fn roots(dir: &Path) -> Result<Arc<RootCertStore>, Error> {
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn identity(dir: &Path, who: &str) -> Result<Identity, Error> {
-    let cert = crate::read_cert(&dir.join(format!("{who}.pem")))?;
+    let chain = crate::read_with(&dir.join(format!("{who}.pem")), pki::pem::read_chain)?;
     let key = crate::read_with(&dir.join(format!("{who}.key")), pki::pem::read_key)?;
-    Ok((vec![cert], key))
+    Ok((chain, key))
 }
 
 #[cfg(test)]

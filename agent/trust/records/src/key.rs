@@ -7,6 +7,7 @@
 //! |---|---|---|---|---|
 //! | `k/n/<node>` | public key, certified labels | the CA | names ever used | until evicted |
 //! | `k/o/<operator>` | public key, grants | the CA | names ever used | until evicted |
+//! | `k/o/<operator>.<id>` | a retired key | the CA | keys ever retired | until revoked |
 //! | `s/<ns>/<app>` | spec and images | `deploy` | apps | until deleted |
 //! | `t/<reference>` | an image name's target | `image` | names | until deleted |
 //! | `x/<ns>/<name>` | a sealed value | `secret` | names | until deleted |
@@ -33,6 +34,7 @@
 //! | `d/<node>/<ns>/<replica>` | a volume binding | the node | its replicas | as their volumes |
 //! | `r/<ns>/<app>/<node>` | rollout status | the node | apps, twice | while it coordinates |
 //!
+//! An administrator may stand in for the CA (ADR 047).
 //! A verb as the writer means any operator with that [`Verb`]. Records of the CA and of operators
 //! are ordered by the writer's clock, and their tombstones never expire, except those of image
 //! names ([`crate::limits`]). A node's records are ordered by its counter.
@@ -143,7 +145,7 @@ pub enum Key<'a> {
 /// The authorized writer of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writer<'a> {
-    /// The flock's CA.
+    /// The flock's CA, or an administrator.
     Authority,
     /// An operator with this verb, in this namespace if one is named.
     Operator(Verb, Option<&'a str>),

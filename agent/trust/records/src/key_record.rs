@@ -1,4 +1,5 @@
-//! Key records: the public keys and grants of nodes and operators. Only the CA signs them.
+//! Key records: the public keys and grants of nodes and operators. The CA signs them, or an
+//! administrator that it has appointed (ADR 047).
 
 pub(crate) mod right;
 
@@ -77,8 +78,20 @@ sched::tagged! {
         /// Any other empty list grants nothing. In older records, which lack this field, both empty
         /// lists mean all.
         8 => unbound: Vec<String>,
+        /// Makes the operator an administrator: the certificate, in DER, under which their key
+        /// issues others. It counts only in a record that the CA has signed.
+        9 => issuer: Vec<u8>,
+        /// The operators whose key records this administrator may not write.
+        10 => protected: Vec<String>,
+        /// In the record of a retired key, its last key record. See [`KeyRecord::retire`].
+        11 => retired: Vec<u8>,
+        /// When it was retired, in Unix milliseconds.
+        12 => retired_ms: u64,
         /// Keeps the operator from reading logs. Older builds refuse a key that has it.
         97 => hides_logs: bool,
+        /// When the API stops accepting the key, in Unix milliseconds; 0 for never. What the key
+        /// has signed stays valid.
+        98 => expires_ms: u64,
         _ => unknown,
     }
 }
@@ -90,6 +103,53 @@ const NAMESPACES: &str = "namespaces";
 impl KeyRecord {
     /// The only verb of a read-only key. It grants nothing: every operator reads.
     pub const READ: &str = "read";
+    /// The feature of a node that knows administrators and expiry.
+    pub const FEATURE: &str = "key_life_cycle";
+    /// For this long before a key expires, its user is warned and an alert fires.
+    pub const EXPIRY_WARNING_MS: u64 = 7 * 86_400_000;
+
+    #[must_use]
+    pub fn is_admin(&self) -> bool {
+        !self.issuer.is_empty()
+    }
+
+    #[must_use]
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        (1..=now_ms).contains(&self.expires_ms)
+    }
+
+    /// `has expired` or `expires within 3 days`; `None` unless that deserves a warning.
+    #[must_use]
+    pub fn expiry_warning(&self, now_ms: u64) -> Option<String> {
+        let hours = self.expires_ms.saturating_sub(now_ms).div_ceil(3_600_000);
+        self.has_expired(now_ms + Self::EXPIRY_WARNING_MS).then(|| match hours {
+            0 => "has expired".to_owned(),
+            1..=48 => format!("expires within {hours} h"),
+            _ => format!("expires within {} days", hours.div_ceil(24)),
+        })
+    }
+
+    /// The name under which this key of an operator is kept once it is retired. No operator's name
+    /// has a dot.
+    #[must_use]
+    pub fn retired_name(&self, operator: &str) -> String {
+        format!("{operator}.{}", crate::hex::encode(self.public.get(..8).unwrap_or_default()))
+    }
+
+    /// The operator that a key record is about, by the name in the record's key.
+    #[must_use]
+    pub fn operator_of(name: &str) -> &str {
+        name.split_once('.').map_or(name, |(operator, _)| operator)
+    }
+
+    /// The record that keeps this key for verifying earlier versions of apps. It has no key and no
+    /// rights of its own, also in the eyes of older builds.
+    #[must_use]
+    pub fn retire(&self, now_ms: u64) -> Self {
+        let last = Self { public: self.public.clone(), ..Self::default() }.with_rights_of(self);
+        let unbound = vec!["retired".to_owned()];
+        Self { retired: last.encode(), retired_ms: now_ms, unbound, ..Self::default() }
+    }
 
     /// Copies the rights of `granted`, marking unrestricted lists explicitly so that no later
     /// version reads them as wider.
@@ -252,5 +312,18 @@ mod tests {
         assert_eq!(reads(&verbs("node")), reads(&verbs("deploy")));
         assert_eq!(reads(&verbs("deploy")), [true, false, false]);
         assert_eq!(reads(&KeyRecord::default()), [true; 3], "an operator without a bound");
+    }
+
+    #[test]
+    fn a_key_warns_for_a_week_and_then_expires() {
+        const DAY_MS: u64 = 86_400_000;
+        let key = KeyRecord { expires_ms: 100 * DAY_MS, ..KeyRecord::default() };
+        let at = |day: u64| key.expiry_warning(day * DAY_MS).unwrap_or_default();
+        assert_eq!(
+            [92, 93, 99, 100].map(at),
+            ["", "expires within 7 days", "expires within 24 h", "has expired"]
+        );
+        assert!(!key.has_expired(100 * DAY_MS - 1) && key.has_expired(100 * DAY_MS));
+        assert_eq!(KeyRecord::default().expiry_warning(DAY_MS), None);
     }
 }

@@ -35,10 +35,15 @@ impl Signatures {
     }
 }
 
+/// The clock of a key's user may be this far ahead of the one that has retired it.
+const CLOCK_SKEW_MS: u64 = 5 * 60 * 1000;
+
 #[derive(Default)]
 struct Keys {
     nodes: BTreeMap<Arc<str>, Box<KeyRecord>>,
     operators: BTreeMap<Arc<str>, Box<KeyRecord>>,
+    /// By [`KeyRecord::retired_name`].
+    retired: BTreeMap<Arc<str>, Box<KeyRecord>>,
 }
 
 /// The keys that this node trusts. All threads of an agent share it.
@@ -106,6 +111,34 @@ impl Keyring {
         record.is_some_and(|record| Grants::of(record).allow(verb, namespace))
     }
 
+    /// Learns the valid ones of these key records, which may be in any order.
+    pub fn learn_all(&self, records: &[Record]) {
+        for by_authority in [true, false] {
+            let some = records.iter().filter(|it| (&*it.writer == AUTHORITY) == by_authority);
+            for record in some.filter(|it| it.key.starts_with("k/") && self.admits(it)) {
+                self.learn(record);
+            }
+        }
+    }
+
+    /// The retired key that signed an earlier version of a record, within the rights that it had.
+    /// Only a rollback relies on this: no node merges such a record.
+    #[must_use]
+    pub fn retired_signer(&self, record: &Record) -> Option<KeyRecord> {
+        let Writer::Operator(verb, namespace) = Key::parse(&record.key)?.writer() else {
+            return None;
+        };
+        let (proof, statement) = (record.proof.as_ref()?, chunks::signed_form(record).statement());
+        self.read().retired.iter().find_map(|(name, kept)| {
+            let key = KeyRecord::decode(&kept.retired).ok()?;
+            let is_signer = *KeyRecord::operator_of(name) == *record.writer
+                && record.at_ms <= kept.retired_ms.saturating_add(CLOCK_SKEW_MS)
+                && Grants::of(&key).allow(verb, namespace)
+                && self.verifies(&key.public, &statement, proof);
+            is_signer.then_some(key)
+        })
+    }
+
     /// Whether this public key signed a statement.
     fn verifies(&self, public: &[u8], statement: &[u8], proof: &[u8; 64]) -> bool {
         <&[u8; 32]>::try_from(public)
@@ -130,7 +163,10 @@ impl Keyring {
             return if of_node { node(writer) } else { public(operator?) };
         };
         match key.writer() {
-            Writer::Authority => (writer == AUTHORITY).then_some(self.authority),
+            Writer::Authority if writer == AUTHORITY => Some(self.authority),
+            Writer::Authority => {
+                public(keys.operators.get(writer).filter(|it| may_certify(it, key, record))?)
+            }
             Writer::Node(name) => (name == writer).then(|| node(name))?,
             Writer::Operator(verb, namespace) => {
                 let operator = keys.operators.get(writer)?;
@@ -139,6 +175,20 @@ impl Keyring {
             }
         }
     }
+}
+
+/// Whether an operator may write a key record. Only the CA writes an administrator's record, and
+/// that names the exceptions, so the answer does not depend on the record that would be replaced.
+fn may_certify(signer: &KeyRecord, key: Key<'_>, record: &Record) -> bool {
+    let is_protected = match key {
+        Key::OperatorKey(name) => {
+            let name = KeyRecord::operator_of(name);
+            *name == *record.writer || signer.protected.iter().any(|it| it == name)
+        }
+        _ => false,
+    };
+    let is_plain = |body: &[u8]| KeyRecord::decode(body).is_ok_and(|new| !new.is_admin());
+    signer.is_admin() && !is_protected && record.body.as_deref().is_none_or(is_plain)
 }
 
 impl Trust for Keyring {
@@ -170,7 +220,11 @@ impl Trust for Keyring {
         let new =
             record.body.as_deref().and_then(|body| KeyRecord::decode(body).ok()).map(Box::new);
         let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
-        let table = if is_node { &mut keys.nodes } else { &mut keys.operators };
+        let table = match (is_node, name.contains('.')) {
+            (true, _) => &mut keys.nodes,
+            (false, false) => &mut keys.operators,
+            (false, true) => &mut keys.retired,
+        };
         let name: Arc<str> = name.into();
         let old = match &new {
             Some(new) => table.insert(name.clone(), new.clone()),
@@ -186,9 +240,11 @@ impl Trust for Keyring {
     fn signer_key(&self, record: &Record) -> Option<String> {
         let key = chunks::parse(&record.key).map_or(&*record.key, |(of, ..)| of);
         match Key::parse(key)?.writer() {
-            Writer::Authority => None,
+            Writer::Authority if &*record.writer == AUTHORITY => None,
             Writer::Node(name) => Some(Key::NodeKey(name).to_string()),
-            Writer::Operator(..) => Some(Key::OperatorKey(&record.writer).to_string()),
+            Writer::Authority | Writer::Operator(..) => {
+                Some(Key::OperatorKey(&record.writer).to_string())
+            }
         }
     }
 
@@ -303,5 +359,58 @@ mod tests {
         assert!(ring.admits(&claim));
         assert_eq!(ring.learn(&record("k/n/n1", AUTHORITY, 0, None)).as_deref(), Some("n1"));
         assert!(!ring.admits(&claim) && !ring.vouches("n1", b"alive", claim.proof.as_ref()));
+    }
+
+    fn admin(public: u8) -> Vec<u8> {
+        let protected = vec!["owner".to_owned(), "bea".to_owned()];
+        let public = vec![public; 32];
+        KeyRecord { public, issuer: vec![1], protected, ..KeyRecord::default() }.encode()
+    }
+
+    #[test]
+    fn an_administrator_certifies_all_but_administrators_and_the_owner() {
+        let (ring, plain) = (ring(), key_record(7, &[]));
+        let by_ann = |key, body| record(key, "ann", 5, body);
+        // The administrator's record may come last.
+        ring.learn_all(&[
+            by_ann("k/o/bob", Some(&plain)),
+            record("k/o/ann", AUTHORITY, 0, Some(&admin(5))),
+        ]);
+        assert!(ring.admits(&record("s/shop/web", "bob", 7, Some(b"x"))));
+        assert_eq!(ring.signer_key(&by_ann("k/n/n4", None)).as_deref(), Some("k/o/ann"));
+        for body in [Some(&plain[..]), None] {
+            for key in ["k/o/bob", "k/o/bob.0707", "k/n/n4"] {
+                assert!(ring.admits(&by_ann(key, body)), "{key}");
+                assert!(!ring.admits(&record(key, "bob", 7, body)), "{key} by an operator");
+            }
+            for key in ["k/o/owner", "k/o/owner.0707", "k/o/bea", "k/o/ann"] {
+                assert!(!ring.admits(&by_ann(key, body)), "{key}");
+            }
+        }
+        assert!(!ring.admits(&record("k/o/eve", "ann", 5, Some(&admin(6)))));
+        ring.learn(&record("k/o/ann", AUTHORITY, 0, Some(&key_record(5, &[]))));
+        assert!(!ring.admits(&by_ann("k/o/bob", Some(&plain))), "no longer an administrator");
+    }
+
+    #[test]
+    fn a_retired_key_verifies_its_past_and_writes_nothing() {
+        let (ring, key) = (ring(), KeyRecord::decode(&key_record(4, &["ci"])).unwrap());
+        let (name, kept) = (format!("k/o/{}", key.retired_name("ci")), key.retire(10));
+        assert!(Verb::ALL.iter().all(|verb| !Grants::of(&kept).allow(*verb, Some("ci"))));
+        ring.learn(&record(&name, AUTHORITY, 0, Some(&kept.encode())));
+        let version = record("s/ci/web", "ci", 4, Some(b"x"));
+        assert_eq!(ring.retired_signer(&version).unwrap().namespaces, ["ci"]);
+        assert!(!ring.admits(&version) && ring.operators().is_empty());
+        let late = Record::new("s/ci/web", 1, 11 + CLOCK_SKEW_MS, "ci".into(), 0, None);
+        let late =
+            late.clone().signed(Some(Proof::new(fake_signature(&[4; 32], &late.statement()))));
+        let foreign = record("s/shop/web", "ci", 4, Some(b"x"));
+        for other in
+            [late, foreign, record("s/ci/web", "ci", 5, None), record("s/ci/a", "bob", 4, None)]
+        {
+            assert_eq!(ring.retired_signer(&other), None, "{other:?}");
+        }
+        ring.learn(&record(&name, AUTHORITY, 0, None));
+        assert_eq!(ring.retired_signer(&version), None);
     }
 }

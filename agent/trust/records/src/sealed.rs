@@ -404,6 +404,14 @@ impl SealedValue {
         envelope.and_then(|envelope| WrappedKeys::decode(&envelope.keys)).unwrap_or_default()
     }
 
+    /// Whether the value is sealed for a reader, as far as the ids of its wrapped keys tell.
+    #[must_use]
+    pub fn has_reader(&self, pages: &[WrappedKeys], reader: &Reader) -> bool {
+        std::iter::once(&self.wrapped()).chain(pages).any(|page| {
+            page.keys.as_chunks::<WRAP_BYTES>().0.iter().any(|wrap| wrap.starts_with(reader.id()))
+        })
+    }
+
     /// Decrypts the value. `pages` are needed only by readers whose key did not fit in the record.
     ///
     /// # Errors

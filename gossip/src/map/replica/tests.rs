@@ -236,7 +236,8 @@ impl Trust for FakeKeys {
 
     fn admits(&self, record: &Record) -> bool {
         let keys = self.0.lock().unwrap();
-        let writer = if record.key.starts_with("k/") { "ca" } else { &record.writer };
+        let is_key = record.key.starts_with("k/") && &*record.writer != "admin";
+        let writer = if is_key { "ca" } else { &record.writer };
         let key = if writer == "ca" { Some(&0) } else { keys.get(writer) };
         let signed = |key: &u8| FakeKeys::proof(writer, *key, &record.statement());
         key.is_some_and(|key| record.proof == Some(signed(key)))
@@ -468,4 +469,25 @@ fn a_version_that_repeats_an_earlier_one_gets_the_parts_of_that() {
     assert_eq!(accept("app/a", 1, ""), AcceptOutcome::New);
     assert_eq!(one.map.store.get("app").unwrap().rev, 3);
     assert!(one.map.store.get("app/b").is_none());
+}
+
+#[test]
+fn a_key_that_a_revoked_writer_has_certified_is_void_with_its_records() {
+    let mut one = Fixture::signing(Limits::default());
+    let records = [
+        signed("k/admin", 1, "ca", 0, &[1]),
+        signed("k/bob", 1, "admin", 1, &[2]),
+        signed("k/kept", 1, "admin", 1, &[3]),
+        signed("s/bob", 1, "bob", 2, b"x"),
+        signed("s/kept", 1, "kept", 3, b"x"),
+        signed("k/kept", 2, "ca", 0, &[3]),
+    ];
+    for record in &records {
+        one.pulls_after(record);
+        assert!(one.map.store().get(&record.key).is_some(), "{}", record.key);
+    }
+    one.pulls_after(&signed("k/admin", 2, "ca", 0, &[]));
+    one.pulls_after(&records[3]);
+    let has = |key| one.map.store().get(key).is_some();
+    assert_eq!(["k/bob", "s/bob", "k/kept", "s/kept"].map(has), [false, false, true, true]);
 }

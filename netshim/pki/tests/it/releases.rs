@@ -28,7 +28,9 @@ fn issue(ca: &str, ca_key: &str, role: Role, names: &[&str], key: &str) -> Strin
     let ca = pem::read_certificate(ca.as_bytes()).unwrap();
     let ca_key = ed25519::read_pair(ca_key.as_bytes()).unwrap();
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    pem::certificate(&flock::issue(&ca, ca_key, role, &names, &seed_of(key)).unwrap())
+    pem::certificate(
+        &flock::issue(&ca, ca_key, role, &names, &ed25519::public_key(&seed_of(key))).unwrap(),
+    )
 }
 
 #[test]
@@ -67,7 +69,15 @@ fn the_internal_ca_has_the_fields_of_the_exported_one() {
 /// Ed25519 signatures are deterministic, so the files are equal to the byte.
 #[test]
 fn a_flocks_certificates_and_keys_are_those_of_the_release() {
-    assert_eq!(flock::authority("berlin", &seed_of(CA_KEY)).unwrap(), CA);
+    // Only the CA's path length has changed, to allow for administrators.
+    let fields = |text: &str| {
+        let der = pem::read_certificate(text.as_bytes()).unwrap();
+        let (_, ca) = x509_parser::parse_x509_certificate(&der).unwrap();
+        let path_length = ca.basic_constraints().unwrap().unwrap().value.path_len_constraint;
+        ([ca.subject().as_raw(), ca.public_key().raw].map(<[u8]>::to_vec), path_length)
+    };
+    let new = flock::authority("berlin", &seed_of(CA_KEY)).unwrap();
+    assert_eq!(fields(&new), (fields(CA).0, Some(1)));
     let node = issue(CA, CA_KEY, Role::Node, &["n1.node.quelea", "node.quelea"], NODE_KEY);
     assert_eq!(node, include_str!("data/5157855-node.pem"));
     let key = include_str!("data/5157855-operator.key");

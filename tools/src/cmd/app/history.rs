@@ -12,6 +12,7 @@ const COLUMNS: &[Column<Version>] = &[
     column("GENERATION", |v| output::generation(v.generation)),
     column("TIME", |v| output::time(v.at_ms)),
     column("BY", |v| match v.verified {
+        _ if v.key_retired => format!("{} (retired key)", output::actor(&v.operator, &v.person)),
         Some(false) => format!("{} (former operator)", output::actor(&v.operator, &v.person)),
         _ => output::actor(&v.operator, &v.person),
     }),

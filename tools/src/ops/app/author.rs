@@ -29,10 +29,9 @@ pub async fn keep_limits(context: &Context, app: Submission, last: &Record) -> R
     }
     let stored = last.body.as_deref().and_then(|body| Submission::from_body(body).ok());
     let stored = stored.unwrap_or_default().author_namespaces;
-    let signer = match *last.writer == *context.operator()?.name() {
-        true => None,
-        false => context.trust().await?.operator(&last.writer),
-    };
+    let (trust, is_own) = (context.trust().await?, *last.writer == *context.operator()?.name());
+    let current = || trust.operator(&last.writer).filter(|_| !is_own);
+    let signer = trust.retired_signer(last).or_else(current);
     let signer = signer.map(|key| key.namespaces).unwrap_or_default();
     let lists = [signer.as_slice(), stored.as_slice(), app.author_namespaces.as_slice()];
     let author_namespaces = intersection(&app.namespace, &lists);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use client::routes;
 use client::types::{App, AppPhase, Nodes, Records};
-use gossip::{Record, Trust};
-use records::{Key, Submission};
+use gossip::{Record, Trust as _};
+use records::{Key, Keyring, Submission};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -36,13 +36,19 @@ pub async fn load_generation(
             context.endpoint
         )));
     };
-    if !unverified && !context.trust().await?.admits(record) {
+    if !unverified && !is_authentic(&context.trust().await?, record) {
         bail!(
             "cannot verify generation {generation} of {namespace}/{app}: its signer {} is no longer an operator, or has a new key. --unverified prints it anyway; review it before you run it",
             record.writer
         );
     }
     Ok((record.writer.to_string(), submission))
+}
+
+/// Whether a current or a retired key has signed a version, so that a rollback may use it.
+#[must_use]
+pub fn is_authentic(trust: &Keyring, version: &Record) -> bool {
+    trust.admits(version) || trust.retired_signer(version).is_some()
 }
 
 fn read(record: &Record) -> Option<Submission> {
@@ -88,6 +94,9 @@ pub struct Version {
     pub change: String,
     /// Whether a current operator signed it; `None` without a bundle to verify it with.
     pub verified: Option<bool>,
+    /// Whether a retired key signed it. A rollback can still use it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub key_retired: bool,
     pub signed_by: String,
     pub signed_ms: u64,
     /// The result: `served`, `unserved` (replaced before all replicas were ready), `undone`,
@@ -123,7 +132,7 @@ pub async fn describe(
     versions: &[Record],
 ) -> Result<Vec<Version>> {
     let trust = if context.has_bundle() { Some(context.trust().await?) } else { None };
-    let mut lines = lines(versions, trust.as_ref().map(|trust| trust as &dyn Trust));
+    let mut lines = lines(versions, trust.as_ref());
     if trust.is_some() && versions.iter().any(Record::is_tombstone) {
         let persons = deleters::read(context, namespace).await?;
         for (line, _) in lines.iter_mut().zip(versions).filter(|(_, it)| it.is_tombstone()) {
@@ -170,7 +179,7 @@ pub fn replaced(version: &Submission, app: &App) -> String {
     .to_owned()
 }
 
-fn lines(versions: &[Record], trust: Option<&dyn Trust>) -> Vec<Version> {
+fn lines(versions: &[Record], trust: Option<&Keyring>) -> Vec<Version> {
     let mut before: Option<Submission> = None;
     let mut lines: Vec<Version> = Vec::new();
     for record in versions {
@@ -204,6 +213,7 @@ fn lines(versions: &[Record], trust: Option<&dyn Trust>) -> Vec<Version> {
             person: now.as_ref().map_or("", |now| now.person_of(&record.writer)).to_owned(),
             change,
             verified: trust.map(|trust| trust.admits(record)),
+            key_retired: trust.is_some_and(|it| !it.admits(record) && is_authentic(it, record)),
             signed_by: record.writer.to_string(),
             signed_ms: record.at_ms,
             changes,

@@ -1,10 +1,12 @@
 //! The operator's own rights. Nodes enforce them; they are read here to explain a refusal.
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use bundle::Bundle;
 use client::Endpoint;
 use records::{Grants, Key, KeyRecord, Right};
 
 use super::Context;
+use crate::ops::failure::Code;
 
 impl Context {
     /// Whether the node takes requests as root's. The operator's key then only signs and decrypts.
@@ -31,12 +33,60 @@ impl Context {
     /// # Errors
     /// The node does not answer.
     pub async fn limits(&self) -> Result<Option<(String, Grants)>> {
+        let own = self.own_key().await?.map(|(name, key)| (name, Grants::of(&key)));
+        Ok(own.filter(|(_, grants)| *grants != Grants::default()))
+    }
+
+    /// The operator's name and key record as the node has it; `None` if it has none.
+    async fn own_key(&self) -> Result<Option<(String, KeyRecord)>> {
         let Ok(operator) = self.operator() else { return Ok(None) };
         let key = Key::OperatorKey(operator.name()).to_string();
         let record = self.fetch(&key).await?.0.into_iter().find(|record| *record.key == key);
         let record = record.and_then(|record| KeyRecord::decode(&record.body?).ok());
-        let grants = record.as_ref().map(Grants::of).filter(|it| *it != Grants::default());
-        Ok(grants.map(|grants| (operator.name().to_owned(), grants)))
+        Ok(record.map(|record| (operator.name().to_owned(), record)))
+    }
+
+    /// Warns if the operator's key expires soon.
+    ///
+    /// # Errors
+    /// The node does not answer. A refusal is left to the next request.
+    pub async fn warn_of_expiry(&self) -> Result<()> {
+        let own = match self.own_key().await {
+            Err(error) if Code::of(&error) == Code::Unreachable => return Err(error),
+            own => own.unwrap_or_default(),
+        };
+        if let Some((name, key)) = own
+            && let Some(state) = key.expiry_warning(identity::wall_ms())
+        {
+            self.reporter.warn(&format!(
+                "the key of operator {name} {state}; an administrator can renew it with `quelea \
+                 flock operator grant {name} --expires 90d`"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Updates the nodes' keys in a bundle that has them, since a node may have been replaced.
+    pub async fn refresh_known_nodes(&self) {
+        if self.bundle_dir().is_ok_and(|dir| dir.join(identity::known_nodes::FILE).exists()) {
+            // The command's own requests report a failure.
+            let _ = self.trust().await;
+        }
+    }
+
+    /// Opens the bundle for issuing keys and invites: with `ca.key`, or as an administrator.
+    ///
+    /// # Errors
+    /// It is neither's.
+    pub async fn issuer(&self) -> Result<Bundle> {
+        let bundle = self.bundle()?;
+        let Err(error) = bundle.authority() else { return Ok(bundle) };
+        let operator = self.operator()?;
+        let own = self.trust().await?.operator(operator.name());
+        match own.filter(|key| key.is_admin() && key.public == operator.public_key()) {
+            Some(key) => Ok(bundle.with_issuer(key.issuer)),
+            None => Err(error).context(format!("{} is not an administrator", operator.name())),
+        }
     }
 
     /// Checks that the operator has a right.

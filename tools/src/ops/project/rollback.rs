@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use compact::BTreeSet;
-use gossip::{Record, Trust as _};
+use gossip::Record;
 use planner::script::OnFailure;
 use planner::{App, Cause, DesiredState, Removal};
 use records::{Key, Submission};
@@ -288,7 +288,7 @@ impl Past<'_> {
             return Ok(None);
         }
         ensure!(
-            self.context.trust().await?.admits(record),
+            history::is_authentic(&self.context.trust().await?, record),
             "generation {} of {name} was signed by a former operator; run the old file again",
             submission.generation
         );

@@ -51,7 +51,7 @@ pub fn app(project: &str) -> String {
 /// interruption it can be repeated.
 pub async fn install(context: &Context, settings: &Settings, placement: &Placement) -> Result<u64> {
     let project = check(settings)?;
-    context.bundle()?.authority()?;
+    context.issuer().await?;
     is_installed(context, project).await?;
     let name = manifest::name(project);
     let stored = stored_files(context, &name).await?;
@@ -185,14 +185,14 @@ pub async fn uninstall(context: &Context, project: &str) -> Result<()> {
         (is_installed(context, project).await?, stored_files(context, &name).await?);
     let has_key = !files.is_empty() && has_operator(context, &name).await?;
     if has_key {
-        context.bundle()?.authority()?;
+        context.issuer().await?;
     }
     if has_app {
         let selection = Selection::app(context, &app(project)).await?;
         remove::remove(context, &selection, Some(STOP_TIMEOUT)).await?;
     }
     if has_key {
-        operator::remove(context, &name).await?;
+        operator::remove(context, &name, operator::Removal::Revoke).await?;
     }
     let status = context.record(&status::key(project)).await?.filter(|it| it.body.is_some());
     if !has_app && files.is_empty() && status.is_none() {
