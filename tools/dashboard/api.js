@@ -1,23 +1,46 @@
 // @ts-check
-// Calls to `quelea dashboard`.
+// Calls to `quelea dashboard` or `quelea serve`.
+
+/** @param {string} text */
+export function remember(text) {
+  sessionStorage.token = localStorage.token = text;
+}
+
+export function forget() {
+  for (const storage of [sessionStorage, localStorage]) storage.removeItem('token');
+}
 
 // A link is `#TOKEN`, or `#TOKEN/VIEW`. The token then leaves the address, so that it can be shared.
 const linked = /^#((?:operate|view)-\w+)(.*)/.exec(location.hash);
 if (linked) {
-  sessionStorage.token = localStorage.token = linked[1];
+  remember(linked[1]);
   history.replaceState(null, '', `#${linked[2] || '/'}`);
+}
+// A sign-in through the provider ends with this cookie.
+const session = /(?:^|; )__Host-quelea-session=([\w-]+)/.exec(document.cookie);
+if (session) {
+  remember(session[1]);
+  document.cookie = '__Host-quelea-session=; Max-Age=0; Path=/; Secure';
 }
 /** @type {string} */
 export const token = (sessionStorage.token ??= localStorage.token ?? '');
 
-/** @type {(path: string, body?: object) => Promise<Response>} */
-export async function call(path, body) {
-  const headers = { authorization: `Bearer ${token}`, 'content-type': 'application/json' };
-  const post = body && { method: 'POST', body: JSON.stringify(body) };
-  const response = await fetch(path, { headers, ...post });
-  if (!response.ok) throw new Error(await response.text());
-  return response;
+/**
+ * A failure has the fields of the API's errors. One for the token also fires `signedout`.
+ * @type {(method: string, path: string, body?: string, headers?: Record<string, string>) => Promise<Response>}
+ */
+export async function request(method, path, body, headers) {
+  const response = await fetch(path, { method, body, headers: { authorization: `Bearer ${token}`, ...headers } });
+  if (response.ok) return response;
+  const isJson = response.headers.get('content-type') === 'application/json';
+  const error = Object.assign(new Error(), isJson ? await response.json() : { message: await response.text() });
+  if (response.status === 401) dispatchEvent(new CustomEvent('signedout', { detail: token && error.message }));
+  throw error;
 }
+
+/** @type {(path: string, body?: object) => Promise<Response>} */
+export const call = (path, body) =>
+  body ? request('POST', path, JSON.stringify(body), { 'content-type': 'application/json' }) : request('GET', path);
 
 /** @param {string} path */
 export const get = async (path) => (await call(path)).json();

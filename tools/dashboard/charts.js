@@ -11,13 +11,20 @@ const latency = (points) => total('latency_ms')(points) / total('requests')(poin
 
 /** Title, value of one moment, and its unit. */
 const CURVES = [
-  ['CPU', rate('cpu_ms'), (n) => `${(n / 1000).toFixed(3)} cores`],
+  ['CPU', rate('cpu_ms'), (n) => `${Number((n / 1000).toPrecision(2))} cores`],
   ['Memory', total('memory_bytes'), bytes],
   ['Requests', rate('requests'), (n) => `${n.toFixed(1)}/s`],
   ['Latency', latency, (n) => `${n.toFixed(1)} ms`],
   ['5xx', rate('errors'), (n) => `${n.toFixed(1)}/s`],
   ['Restarts', total('restarts'), String],
 ];
+
+/** The top of a scale: the next of 1, 2, 5, 10, ... For bytes, the next power of two. */
+function ceiling(peak, unit) {
+  if (unit === bytes) return 2 ** Math.ceil(Math.log2(peak));
+  const magnitude = 10 ** Math.floor(Math.log10(peak || 0.01));
+  return magnitude * [1, 2, 5, 10].find((factor) => factor * magnitude >= peak);
+}
 
 function charts(series, asked) {
   // A busy node widens its steps; all series are brought to the widest.
@@ -37,15 +44,18 @@ function charts(series, asked) {
     const curve = moments.map(([at, all]) => [at, value(all)]).filter(([, y]) => Number.isFinite(y));
     const [peakAt, peak] = curve.reduce((best, next) => (next[1] > best[1] ? next : best), [first, 0]);
     if (!peak && title !== 'CPU') return [];
+    const top = ceiling(peak, unit);
     // The line breaks where nothing was sampled.
     const d = curve.map(([at, y], n) =>
-      `${at - curve[n - 1]?.[0] <= step ? 'L' : 'M'}${at - first} ${100 - (90 * y) / (peak || 1)}h0`);
+      `${at - curve[n - 1]?.[0] <= step ? 'L' : 'M'}${at - first} ${100 - (100 * y) / top}h0`);
     const viewBox = `0 0 ${last - first || 1} 100`;
     return h('figure', {},
       h('figcaption', {}, `${title} ${unit(curve.at(-1)[1])}`, h('br'),
         h('small', {}, `peak ${unit(peak)} at ${clock(peakAt * 1000)}`)),
-      h('svg', { viewBox, preserveAspectRatio: 'none', 'aria-hidden': true }, h('path', { d: d.join('') })),
-      h('div', { class: 'top' }, [first, last].map((at) => h('small', {}, clock(at * 1000)))));
+      h('div', { class: 'plot' },
+        h('div', { class: 'scale' }, [top, 0].map((y) => h('small', {}, unit(y)))),
+        h('svg', { viewBox, preserveAspectRatio: 'none', 'aria-hidden': true }, h('path', { d: d.join('') })),
+        h('div', { class: 'top' }, [first, last].map((at) => h('small', {}, clock(at * 1000))))));
   });
 }
 

@@ -23,7 +23,10 @@ export function ago(ms) {
 export const printable = (text) =>
   text.replace(/[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]/g, (c) => `\\u{${c.charCodeAt().toString(16)}}`);
 
-/** Children and attributes that are `false` or absent are left out. */
+/**
+ * Children and attributes that are `false` or absent are left out.
+ * @type {(tag: string, attributes: object, ...children: any[]) => any}
+ */
 export function h(tag, attributes, ...children) {
   const element = ['svg', 'path'].includes(tag)
     ? document.createElementNS('http://www.w3.org/2000/svg', tag)

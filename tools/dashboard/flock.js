@@ -5,6 +5,7 @@ import { $, byName, show } from './dom.js';
 
 export const TONES = ['bad', 'warn', 'good', 'muted'];
 /** `apps` and `nodes` are absent until they have been read. `may` says what the link and the key allow. */
+/** @type {any} */
 export const flock = { may: {}, onchange() {} };
 const failures = new Map();
 
@@ -13,11 +14,21 @@ export const isHealthy = (app) => app.rank >= TONES.indexOf('good');
 /** Replicas that are ready in any version. Older nodes report only those of the newest. */
 export const serving = (app) => app.available ?? app.ready;
 
+/** Fewer restarts may be due to a dependency that was late. */
+const RESTARTS_MAX = 3;
+/** A pod that starts again and again is ready for moments. */
+const CRASH_MEMORY_MS = 10_000;
+const isCrashing = (pod) =>
+  !pod.over && pod.node_alive && pod.restarts >= RESTARTS_MAX && (!pod.ready || Date.now() - pod.started_ms < CRASH_MEMORY_MS);
+
 /** Returns an app's status colour and text. */
 export function appState(app) {
   if (app.stopped || app.phase === 'completed') return ['muted', app.phase];
   if (app.undone) return ['warn', 'rolled back'];
   if (app.fault || app.phase === 'failed') return ['bad', app.phase === 'failed' ? 'failed' : 'update failed'];
+  if (app.pods.some(isCrashing)) return ['bad', 'keeps crashing'];
+  // Its pods come and go with each backup, whose failure has an alert of its own.
+  if (app.name === 'quelea-system/backup') return ['good', app.pods.length ? 'backing up' : 'idle'];
   if (app.next_run) return ['good', 'scheduled'];
   if (app.phase === 'rolling') {
     const updated = app.pods.filter((pod) => pod.ready && pod.generation === app.generation);
@@ -36,10 +47,11 @@ export function nodeState(node) {
 async function repeat(pause, task) {
   const report = (error) => {
     failures.set(task, error?.message);
+    if (flock.isSignedOut) return;
     const message = [...failures.values()].find(Boolean);
     show($('offline'), message && `Not live, trying again. ${message}`);
   };
-  for (;;) {
+  while (!flock.isSignedOut) {
     const error = await task(report).catch((thrown) => thrown);
     report(error);
     await sleep(error ? 1000 : pause);
@@ -48,6 +60,8 @@ async function repeat(pause, task) {
 
 export async function loadNodes() {
   flock.nodes = (await get('/v1/nodes')).nodes.sort((a, b) => byName(a.name, b.name));
+  // An app that has stopped crashing sends no news.
+  flock.apps?.forEach((app) => (app.rank = TONES.indexOf(appState(app)[0])));
   flock.onchange();
 }
 
@@ -95,8 +109,8 @@ export function connect() {
   repeat(3000, loadNodes);
   repeat(30, watchNodes);
   return new Promise((done) => repeat(60_000, async () => {
-    const { flock: name, may } = await view('session');
-    Object.assign(flock, { name, may });
+    const { flock: name, may, member } = await view('session');
+    Object.assign(flock, { name, may, member });
     done();
   }));
 }

@@ -2,16 +2,18 @@
 
 import { $, h, note, show, toned } from './dom.js';
 import { connect, flock, isHealthy } from './flock.js';
-import { address, enter, render, title } from './page.js';
+import { address, enter, leave, render, title } from './page.js';
+import { showMember, signIn } from './session.js';
 import { alerts, events, logs } from './views/activity.js';
 import { apps } from './views/apps.js';
+import { deploy } from './views/deploy.js';
 import { nodes } from './views/nodes.js';
 import { hosts, images, secrets } from './views/objects.js';
 import { overview } from './views/overview.js';
 import { volumes } from './views/volumes.js';
 
 /** Each is called with the rest of the path. */
-const SECTIONS = { '': overview, apps, nodes, volumes, hosts, images, secrets, alerts, events, logs };
+const SECTIONS = { '': overview, apps, deploy, nodes, volumes, hosts, images, secrets, alerts, events, logs };
 
 function summarize() {
   if (!flock.apps || !flock.nodes) return;
@@ -26,7 +28,7 @@ function route() {
   const [section, ...rest] = address().path.split('/');
   const entry = (path) => h('a', { href: `#/${path}`, 'aria-current': path === section && 'page' },
     path ? path[0].toUpperCase() + path.slice(1) : 'Overview');
-  show($('menu'), Object.keys(SECTIONS).filter((path) => path !== 'logs' || flock.may.logs).map(entry));
+  show($('menu'), Object.keys(SECTIONS).filter((path) => flock.may[path] ?? true).map(entry));
   const unknown = () => [title('Not found'), note('The dashboard has no such view.')];
   enter(() => (Object.hasOwn(SECTIONS, section) ? SECTIONS[section] : unknown)(...rest));
 }
@@ -37,17 +39,24 @@ addEventListener('keydown', (event) => {
   $('filter').focus();
 });
 
+addEventListener('signedout', (event) => {
+  flock.isSignedOut = true;
+  leave();
+  signIn(event.detail);
+});
 flock.onchange = () => {
+  if (flock.isSignedOut) return;
   summarize();
   render();
 };
 addEventListener('hashchange', () => {
   if (!location.hash.startsWith('#/')) return location.reload();
-  if (!flock.name) return;
+  if (!flock.name || flock.isSignedOut) return;
   $('confirm').close();
   route();
   document.querySelector('h1').focus();
 });
 await connect();
 show($('flock'), flock.name);
+showMember(flock.member);
 route();

@@ -12,10 +12,15 @@ export function address() {
   return { path, query: Object.fromEntries(new URLSearchParams(query)) };
 }
 
-/** Shows the view that `build` returns. */
-export function enter(build) {
+/** Ends all work of the current view. */
+export function leave() {
   page.closers.forEach((close) => close());
   page = { renderers: [], loaders: [], closers: [] };
+}
+
+/** Shows the view that `build` returns. */
+export function enter(build) {
+  leave();
   $('view').replaceChildren(...h('div', {}, build()).childNodes);
 }
 

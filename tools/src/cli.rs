@@ -21,6 +21,7 @@ mod quota;
 #[cfg(test)]
 mod reference;
 mod scan;
+mod serve;
 pub(crate) mod spellings;
 mod suggestions;
 mod sync;
@@ -46,6 +47,7 @@ pub use objects::*;
 pub use parser::{command, parse};
 pub use quota::*;
 pub use scan::{Gate, SbomFormat, Scan};
+pub use serve::*;
 pub use sync::*;
 pub use volumes::*;
 pub use workloads::*;
@@ -120,7 +122,7 @@ pub struct ShortScope {
 #[derive(Args, Clone, Debug, Default)]
 pub struct Labels {
     /// Select apps by their labels (tier=front,env!=test)
-    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "app", value_parser = selector)]
+    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "app", value_parser = crate::text::selector)]
     pub selector: Option<sched::spec::Selector>,
 }
 
@@ -274,6 +276,11 @@ pub enum Command {
     /// The flock's keys are kept on this machine. Run it again to add machines, or to resume after
     /// an interruption. Existing nodes are left unchanged.
     Up(Up),
+    /// Serve the dashboard and an HTTP API to a team
+    ///
+    /// The service signs with the limited keys of a directory, one for each role. People and
+    /// programs sign in with a token, or through an OpenID Connect provider.
+    Serve(TeamService),
     /// Build boot images and boot machines over the network
     #[command(subcommand)]
     Boot(Boot),
@@ -284,14 +291,6 @@ pub enum Command {
         /// Shell to complete for
         shell: clap_complete::Shell,
     },
-}
-
-/// With a value that no label can have, `!=` would select every app.
-fn selector(text: &str) -> anyhow::Result<sched::spec::Selector> {
-    match text.chars().find(|c| !c.is_ascii_alphanumeric() && !"-_./ ,=!<>()[]".contains(*c)) {
-        Some(other) => anyhow::bail!("a label cannot contain {other:?}; select by its key alone"),
-        None => Ok(text.parse()?),
-    }
 }
 
 #[cfg(test)]

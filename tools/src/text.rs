@@ -58,6 +58,14 @@ pub fn age(at_ms: u64) -> String {
     }
 }
 
+/// Parses a label selector. With a value that no label can have, `!=` would select every app.
+pub fn selector(text: &str) -> anyhow::Result<sched::spec::Selector> {
+    match text.chars().find(|c| !c.is_ascii_alphanumeric() && !"-_./ ,=!<>()[]".contains(*c)) {
+        Some(other) => anyhow::bail!("a label cannot contain {other:?}; select by its key alone"),
+        None => Ok(text.parse()?),
+    }
+}
+
 /// An operator, with the person that it acted for: `devs for ann@example.com`.
 pub fn actor(operator: &str, person: &str) -> String {
     if person.is_empty() { operator.to_owned() } else { format!("{operator} for {person}") }

@@ -156,7 +156,8 @@ pub(crate) fn refusal(refused: &[crate::Note]) -> Error {
     words.dedup();
     let force: Vec<String> = words.iter().map(|word| format!("--force {word}")).collect();
     let message = format!("this file would behave differently on Quelea:\n{}", lines.join("\n"));
-    Error::new(message)
+    let named = refused.iter().zip(lines).filter_map(|(note, line)| Some((note.force?, line)));
+    Error { differences: named.collect(), ..Error::new(message) }
         .help(format!("change the file, or accept these differences with {}", force.join(" ")))
 }
 

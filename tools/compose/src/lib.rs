@@ -253,11 +253,15 @@ pub struct Error {
     pub message: String,
     /// How to fix it.
     pub help: Option<String>,
+    /// The differences for which the file is refused, each after the value of `--force` that
+    /// accepts it.
+    pub differences: Box<[(&'static str, String)]>,
 }
 
 impl Error {
-    pub(crate) fn new(message: impl Into<String>) -> Self {
-        Self { at: None, message: message.into(), help: None }
+    /// An error without a place in a file.
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { at: None, message: message.into(), help: None, differences: Box::default() }
     }
 
     pub(crate) fn at(at: &At, message: impl Into<String>) -> Self {

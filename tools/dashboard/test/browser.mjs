@@ -28,8 +28,8 @@ export async function dashboard(...flags) {
   return links;
 }
 
-export async function newPage() {
-  const page = await browser.newPage({ viewport: { width: 1440, height: 900 } });
+export async function newPage(options) {
+  const page = await browser.newPage({ viewport: { width: 1440, height: 900 }, ...options });
   page.setDefaultTimeout(90_000);
   page.on('pageerror', (error) => assert.fail(error));
   page.on('dialog', (dialog) => assert.fail(`a script opened a dialog: ${dialog.message()}`));
@@ -60,7 +60,7 @@ export async function act(page, within, name, command) {
 export async function isAccessible(page, name) {
   await page.waitForFunction(() => !document.querySelector('main').innerText.includes('Loading…'));
   await page.evaluate(require('axe-core').source);
-  const directory = process.env.SCREENSHOTS;
+  const [directory, viewport] = [process.env.SCREENSHOTS, page.viewportSize()];
   for (const [colorScheme, width] of [...(directory ? [['light', 390], ['dark', 1440]] : []), ['dark', 390], ['light', 1440]]) {
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize({ width, height: width > 400 ? 900 : 844 });
@@ -72,4 +72,5 @@ export async function isAccessible(page, name) {
     if (directory) await page.screenshot({ path: `${directory}/${name}-${colorScheme}-${width}.png` });
     assert.deepEqual(errors, [], `${name}, ${colorScheme}, ${width} px`);
   }
+  await page.setViewportSize(viewport);
 }

@@ -79,7 +79,7 @@ function project(namespace, tab) {
   const button = (label, ...command) => action('deploy', label, [...command, name]);
   const configs = (names) => [...new Set(names.map((config) => config.replace(/\.v-[0-9a-f]{12}$/, '')))];
   return [
-    title(`Project ${namespace}`,
+    title(`Project ${namespace}`, flock.may.deploy && h('a', { href: `#/deploy/${namespace}`, class: 'button' }, 'Edit'),
       actions(button('Restart', 'restart'), button('Stop', 'stop'), button('Start', 'start'), button('Roll back', 'rollback'))),
     tabs(`apps/${namespace}/_`, tab, {
       Apps: () => [
@@ -121,10 +121,23 @@ function about(name) {
   ];
 }
 
+function details({ app, git }) {
+  const address = (text) => (/^https?:\/\/[^*]/.test(text) ? h('a', { href: text, rel: 'noreferrer' }, text) : text);
+  const volume = (name) => (name.includes('/') ? named('volumes', name) : `${name} (one for each replica)`);
+  const list = (items, draw) => (items.length ? joined(items.map(draw)) : 'none');
+  return facts({
+    Images: list(Object.entries(app.images), ([image, digest]) => [image, ' ', code(digest.slice(7, 19))]),
+    Published: list(app.addresses, address),
+    Volumes: list(app.volumes, volume),
+    Git: git && [badge(git.state === 'synced' ? 'good' : 'warn', git.state), ' ', git.commit && code(git.commit), ` from ${git.source}`],
+  });
+}
+
 function state(name) {
   const why = source(() => view('why', { name }), 3000);
   const pods = () => podTable(flock.apps.get(name)?.pods ?? [], { Node: (pod) => named('nodes', pod.node) });
   return [
+    section('details', false, source(() => view('about', { name }), 10_000)(details)),
     columns(section('pods', 'Pods', live(pods)), section('why', 'Why', why(({ text }) => h('pre', {}, text.trimEnd())))),
     usage({ name }),
   ];

@@ -67,6 +67,7 @@ impl From<&cli::Apps> for Input {
             remove_orphans: apps.remove_orphans,
             message: apps.message.clone().unwrap_or_default(),
             is_preview: false,
+            if_revision: None,
         }
     }
 }

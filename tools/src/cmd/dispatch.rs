@@ -14,7 +14,7 @@ use super::image::{export, push, scan};
 use super::monitor::{alerts, events, top, usage};
 use super::pod::{debug, exec, forward, logs};
 use super::{
-    app, deploy, disks, image, ingress, list, machines, monitor, net, node, pod, registry,
+    app, deploy, disks, image, ingress, list, machines, monitor, net, node, pod, registry, serve,
     settings, site, sync,
 };
 use crate::cli::{
@@ -53,6 +53,9 @@ pub(super) async fn run(context: Context, typed: &Global, command: Command) -> R
         Command::Dashboard(args) => {
             monitor::dashboard(context, super::target(typed), &args).await?
         }
+        Command::Serve(cli::TeamService { action: Some(action), .. }) => {
+            return serve::run(&context, format, action).await;
+        }
         Command::App(action) => return run_app(&context, format, action).await,
         Command::Pod(action) => return run_pod(&context, format, action).await,
         Command::Namespace(NamespaceAction::Ls(it)) => {
@@ -74,6 +77,7 @@ pub(super) async fn run(context: Context, typed: &Global, command: Command) -> R
         Command::Namespace(NamespaceAction::Use { .. })
         | Command::Dev(_)
         | Command::Up(_)
+        | Command::Serve(_)
         | Command::Boot(_)
         | Command::Completion { .. } => {}
     }

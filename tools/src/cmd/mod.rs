@@ -25,6 +25,7 @@ mod pools;
 mod registry;
 mod rights;
 mod scope;
+mod serve;
 mod settings;
 mod site;
 mod sync;
@@ -129,6 +130,9 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
         Command::Sync(args) if args.action.is_none() => sync::follow(global, &args)?,
         Command::Sync(GitSync { action: Some(SyncAction::Unpack { dir }), .. }) => {
             crate::ops::sync::install::unpack(&dir)?;
+        }
+        Command::Serve(crate::cli::TeamService { dir: Some(dir), .. }) => {
+            serve::serve(global, &dir)?
         }
         Command::Boot(args) => boot::run(global, args)?,
         Command::App(AppAction::Spec(crate::cli::Spec { help: Some(key), .. })) => {

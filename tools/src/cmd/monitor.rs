@@ -12,8 +12,8 @@ use serde_json::json;
 
 use crate::cli::{self, Monitor};
 use crate::ops::context::{Context, Target};
-use crate::ops::dashboard;
 use crate::ops::monitor::{self, Changes, Selection, SortBy};
+use crate::ops::serve;
 use crate::output::{self, Format};
 
 async fn selection<'a>(context: &Context, args: &'a cli::Top) -> Result<Selection<'a>> {
@@ -28,12 +28,11 @@ async fn selection<'a>(context: &Context, args: &'a cli::Top) -> Result<Selectio
 
 /// `quelea dashboard`. `typed` is the target before a node was selected.
 pub(super) async fn dashboard(
-    mut context: Context,
+    context: Context,
     typed: Target,
     args: &cli::Dashboard,
 ) -> Result<()> {
-    context.namespace = None;
-    let ready = |links: &dashboard::Links| {
+    let ready = |links: &serve::Links| {
         if let Some(link) = &links.operator {
             println!("dashboard  {link}");
             if !args.no_open {
@@ -43,7 +42,7 @@ pub(super) async fn dashboard(
         }
         println!("read-only  {}", links.viewer);
     };
-    dashboard::serve(context, typed, args.listen, super::embedded::run, ready).await
+    serve::dashboard(context, typed, args.listen, super::embedded::run, ready).await
 }
 
 /// Opens the link through a private file: a command line would show the token to all local users.

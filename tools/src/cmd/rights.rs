@@ -11,7 +11,7 @@ use super::scope::{self, Object};
 use crate::cli::{
     self, AlertAction, AppAction, BackupAction, ClassAction, Command, Config, DiskAction,
     FlockAction, Image, Ingress, KeyAction, NamespaceAction, Net, NodeAction, PodAction,
-    QuotaAction, RackAction, Registry, Secret, SiteAction, SyncAction, VolumeAction,
+    QuotaAction, RackAction, Registry, Secret, ServeAction, SiteAction, SyncAction, VolumeAction,
 };
 use crate::ops::app::stack;
 use crate::ops::context::{Context, split_namespace};
@@ -92,6 +92,12 @@ fn need(command: &Command) -> Access {
         C::Flock(action) => need_for_flock(action),
         C::Image(_) | C::Ingress(_) | C::Site(_) | C::Status | C::Dashboard(_) => Access::Nothing,
         C::Dev(_) | C::Up(_) | C::Boot(_) | C::Completion { .. } => Access::Nothing,
+        C::Serve(cli::TeamService { action: Some(ServeAction::Install { on, .. }), .. })
+            if !on.is_empty() =>
+        {
+            NODE
+        }
+        C::Serve(_) => Access::Nothing,
     }
 }
 

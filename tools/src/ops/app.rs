@@ -14,6 +14,7 @@ pub mod spec;
 pub mod stack;
 pub mod stop;
 pub mod submit;
+pub mod summary;
 mod trial;
 pub mod wait;
 pub mod watch;

@@ -83,6 +83,40 @@ pub fn undecided(message: impl Into<String>) -> anyhow::Error {
     failure(Code::Undecided, message)
 }
 
+/// An effect that is refused without the operator's consent.
+#[derive(Clone, Debug)]
+pub struct Hazard {
+    /// The value of `--force` that accepts it.
+    pub word: &'static str,
+    pub text: String,
+}
+
+/// A refusal that `--force` can lift.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct Refusal {
+    hazards: Vec<Hazard>,
+    message: String,
+}
+
+/// Returns the error for a change with these hazards.
+pub fn refusal(hazards: Vec<Hazard>, message: String) -> anyhow::Error {
+    Refusal { hazards, message }.into()
+}
+
+/// As [`refusal`], for one hazard of a change that has not begun.
+pub fn hazard(word: &'static str, text: String) -> anyhow::Error {
+    let message = format!("{text}\nnothing was submitted");
+    refusal(vec![Hazard { word, text }], message)
+}
+
+/// The hazards for which an operation was refused; none for any other error.
+#[must_use]
+pub fn hazards(error: &anyhow::Error) -> &[Hazard] {
+    let refusal = error.chain().find_map(|cause| cause.downcast_ref::<Refusal>());
+    refusal.map_or(&[], |refusal| &refusal.hazards)
+}
+
 /// Turns Ctrl-C into an error, so that the caller can clean up.
 pub async fn interruptible<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::select! {

@@ -10,7 +10,6 @@ pub mod backup;
 pub mod boot;
 pub mod context;
 pub mod cosign;
-pub mod dashboard;
 pub mod deploy;
 #[cfg(target_os = "linux")]
 pub mod dev;
@@ -40,6 +39,7 @@ pub mod release;
 pub mod remove;
 pub mod report;
 pub mod restore;
+pub mod serve;
 pub mod site;
 pub mod specs;
 pub mod ssh;

@@ -166,10 +166,11 @@ pub(super) async fn settings(
 ) -> Result<Settings> {
     let mut settings = environment_settings()?;
     let remote = imagefs::Remote::parse(reference)?;
-    settings.logins.extend(
-        local_login(&remote.origin(), context.reporter())
-            .and_then(|l| login(&remote.host, l.as_bytes())),
-    );
+    // A service lends nobody the logins of its machine.
+    if context.person.is_none() {
+        let local = local_login(&remote.origin(), context.reporter());
+        settings.logins.extend(local.and_then(|it| login(&remote.host, it.as_bytes())));
+    }
     if !context.has_bundle() {
         return Ok(settings);
     }
@@ -188,7 +189,7 @@ pub(super) async fn settings(
 }
 
 /// Returns the proxy settings of the environment.
-fn environment_settings() -> Result<Settings> {
+pub(super) fn environment_settings() -> Result<Settings> {
     let either = |lower: &str, upper: &str| {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         variable(lower).or_else(|| variable(upper))

@@ -27,6 +27,7 @@ use self::revisions::Entry;
 pub use self::state::{AppState, State};
 pub use self::watch::Receipt;
 use crate::ops::context::{Context, split_namespace};
+use crate::ops::failure;
 use crate::ops::specs::ValueChange;
 use crate::ops::values::versions;
 
@@ -91,9 +92,13 @@ impl Release {
     /// There are others.
     pub fn accepted_hazards(&self, force: &[String]) -> Result<&[Hazard]> {
         let refused = self.plan.hazards.iter().filter(|hazard| hazard.is_refused(force));
-        let refused = Vec::from_iter(refused.map(ToString::to_string));
-        ensure!(refused.is_empty(), "{}\nnothing was submitted", refused.join("\n"));
-        Ok(&self.plan.hazards)
+        let named = |it: &Hazard| failure::Hazard { word: it.kind.word(), text: it.to_string() };
+        let refused = Vec::from_iter(refused.map(named));
+        if refused.is_empty() {
+            return Ok(&self.plan.hazards);
+        }
+        let lines = String::from_iter(refused.iter().map(|it| format!("{}\n", it.text)));
+        Err(failure::refusal(refused, lines + "nothing was submitted"))
     }
 
     /// Fails for a hazard without consent, and reports the others.

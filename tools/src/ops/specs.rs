@@ -6,6 +6,7 @@ pub mod foreign;
 pub mod from_image;
 mod names;
 mod parts;
+pub mod schema;
 pub mod sites;
 mod stack;
 
@@ -29,6 +30,7 @@ pub use self::stack::{
 use crate::ops::context::Context;
 use crate::ops::deploy::content::Upload;
 use crate::ops::deploy::sources::SourceSet;
+use crate::ops::failure::{Hazard, refusal};
 use crate::ops::image::resolve::{Pull, Resolver};
 use crate::ops::image::scan::Gate;
 use crate::ops::input;
@@ -64,6 +66,8 @@ pub struct Input {
     pub message: String,
     /// It is only planned, so notes that a deployment has shown are shown again.
     pub is_preview: bool,
+    /// It is refused unless its project is at this revision.
+    pub if_revision: Option<u64>,
 }
 
 impl Input {
@@ -194,6 +198,13 @@ impl Change {
             .chain(volumes)
             .chain(self.set.namespaces())
             .collect()
+    }
+
+    /// As [`Change::namespaces`], with those of its secrets and configs.
+    #[must_use]
+    pub fn all_namespaces(&self) -> BTreeSet<&str> {
+        let values = self.stack.iter().flat_map(|stack| &stack.values);
+        values.map(|value| value.namespace.as_str()).chain(self.namespaces()).collect()
     }
 
     /// Has the apps mount [versions](crate::ops::values::versions) of their own config files.
@@ -394,12 +405,7 @@ pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -
     }
     let stack = match foreign.is_empty() {
         true => None,
-        false => {
-            Some(foreign::convert(&foreign, args).map_err(|error| match errors.is_empty() {
-                true => anyhow::anyhow!("{error}\nnothing was submitted"),
-                false => anyhow::anyhow!("{}\n{error}; nothing was submitted", errors.join("\n")),
-            })?)
-        }
+        false => Some(foreign::convert(&foreign, args).map_err(|it| unconverted(&it, &errors))?),
     };
     let is_compose = stack.as_ref().is_some_and(|stack| stack.is_compose);
     for (stack, app) in
@@ -439,6 +445,18 @@ pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -
         bail!("{}; nothing was submitted", errors.join("\n"));
     }
     Ok(Change { sources: in_order(sources), stack, ..Change::default() })
+}
+
+/// The error of a conversion, after those of the other files.
+fn unconverted(error: &anyhow::Error, others: &[String]) -> anyhow::Error {
+    let message = match others.is_empty() {
+        true => format!("{error}\nnothing was submitted"),
+        false => format!("{}\n{error}; nothing was submitted", others.join("\n")),
+    };
+    let differences =
+        error.downcast_ref::<compose::Error>().into_iter().flat_map(|it| &it.differences);
+    let hazards = differences.map(|(word, text)| Hazard { word, text: text.clone() });
+    refusal(hazards.collect(), message)
 }
 
 /// Puts jobs named by `before` first, so that apps wait for the new version and not the old run.

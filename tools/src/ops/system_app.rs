@@ -41,6 +41,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// # Errors
 /// The file is no program for the nodes' architecture; the message advises `--program`.
 pub async fn push_program(context: &Context, program: Option<&Path>, image: &str) -> Result<()> {
+    push_program_with(context, program, image, |_| Ok(())).await
+}
+
+/// As [`push_program`], with the files that `add` puts into the image's directory.
+pub async fn push_program_with(
+    context: &Context,
+    program: Option<&Path>,
+    image: &str,
+    add: impl FnOnce(&Path) -> Result<()>,
+) -> Result<()> {
     let path = program.map_or_else(std::env::current_exe, |path| Ok(path.to_owned()))?;
     let bytes = input::BULK.read(&path);
     let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
@@ -56,6 +66,7 @@ pub async fn push_program(context: &Context, program: Option<&Path>, image: &str
     std::fs::write(&copy, bytes)
         .and_then(|()| std::fs::set_permissions(&copy, Permissions::from_mode(0o755)))
         .with_context(|| format!("cannot write {}", copy.display()))?;
+    add(root.path())?;
     let dir = root.path().to_string_lossy();
     push::push(context, &dir, Some(image), Owners::Root).await.map(drop)
 }

@@ -27,6 +27,11 @@ use crate::ops::context::{Context, split_namespace};
 use crate::ops::cosign;
 use crate::ops::release::revisions;
 
+/// The config with the last requests that `quelea serve` has carried out in a project.
+pub const REQUESTS: &str = "quelea-requests";
+/// Begins the names of the configs with the tokens of `quelea serve`.
+pub const TOKEN_PREFIX: &str = "quelea-token-";
+
 /// A secret or config as listed, without its value.
 #[derive(Clone, Debug, Serialize)]
 pub struct View {
@@ -83,6 +88,8 @@ pub async fn configs(context: &Context) -> Result<Vec<View>> {
         versions::is_version(name)
             || name.starts_with(revisions::PREFIX)
             || name == losses::CONFIG
+            || name == REQUESTS
+            || name.starts_with(TOKEN_PREFIX)
             || name.starts_with(deleters::PREFIX)
             || name.starts_with(crate::ops::deploy::sources::PREFIX)
             || name.starts_with(crate::ops::deploy::volumes::copies::PREFIX)
@@ -128,6 +135,26 @@ pub async fn set_config(context: &Context, name: &str, value: &[u8]) -> Result<(
     let body = ConfigObject { bytes: value.to_vec() }.to_body();
     context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await?;
     report_restarts(context, namespace, Kind::Config, object).await
+}
+
+/// Whether the flock has this value.
+pub async fn exists(context: &Context, kind: Kind, name: &str) -> Result<bool> {
+    let (namespace, name) = split_namespace(name);
+    let record = context.record(&kind.key(namespace, name).to_string()).await?;
+    Ok(record.is_some_and(|record| record.body.is_some()))
+}
+
+/// The words of [`circle`] that select a secret's present readers.
+pub async fn chosen_nodes(context: &Context, name: &str) -> Result<Vec<String>> {
+    let (namespace, name) = split_namespace(name);
+    let last = context.record(&Key::Sealed(namespace, name).to_string()).await?;
+    let word = |rule: Rule| match rule {
+        Rule::Node(node) => Some(node),
+        Rule::Labels(labels) => {
+            labels.into_iter().next().map(|(key, value)| format!("{key}={value}"))
+        }
+    };
+    Ok(staged::circle_of(last.as_ref()).0.into_iter().filter_map(word).collect())
 }
 
 /// Returns the bytes of a config, or of a decrypted secret.

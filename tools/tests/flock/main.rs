@@ -60,6 +60,7 @@ mod repairs;
 mod revisions;
 mod scheduled_backups;
 mod scheduling;
+mod serve;
 mod sessions;
 mod several;
 mod sites;

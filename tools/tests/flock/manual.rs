@@ -112,6 +112,16 @@ fn a_limited_key_deploys_from_git() {
 }
 
 #[test]
+fn a_team_gets_its_service_as_an_app() {
+    follow(&boot("guide-team", 3), "guides/team");
+}
+
+#[test]
+fn curl_and_a_generated_client_deploy_through_a_systemd_unit() {
+    follow(&boot("guide-http", 3), "guides/http-api");
+}
+
+#[test]
 fn an_alert_and_the_metrics_arrive() {
     follow(&boot("guide-alerts", 3), "guides/alerts-and-metrics");
 }

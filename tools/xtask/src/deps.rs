@@ -22,6 +22,8 @@ const LICENCES: &[&str] = &[
     "Zlib",
     "Unicode-3.0",
 ];
+/// The libraries of `quelea serve`, which no node carries.
+const SERVICE_CRATES: [&str; 3] = ["openidconnect", "oauth2", "schemars"];
 /// The only permitted source.
 const SOURCE: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
@@ -131,6 +133,12 @@ pub(crate) fn check() -> Result<()> {
     let command_line = closure(&metadata, Vec::from_iter(id("quelea")));
     if id("quelead").is_some_and(|agent| command_line.contains(agent)) {
         bail!("quelea must not depend on quelead; see `cargo tree -p quelea -i quelead`");
+    }
+    let agent = closure(&metadata, Vec::from_iter(id("quelead")));
+    if let Some(name) =
+        SERVICE_CRATES.iter().find(|name| id(name).is_some_and(|it| agent.contains(it)))
+    {
+        bail!("quelead must not depend on {name}; see `cargo tree -p quelead -i {name}`");
     }
     let shipped = shipped(&metadata);
     let mut wrong = Vec::new();

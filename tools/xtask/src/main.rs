@@ -22,6 +22,7 @@ mod qemu;
 mod release;
 mod released;
 mod run;
+mod serve;
 mod sim;
 mod spec;
 mod stacks;

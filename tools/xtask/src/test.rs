@@ -17,8 +17,8 @@ use clap::Args;
 use self::journal::Journal;
 use crate::bench::dashboard;
 use crate::{
-    budgets, check, compare, cross, demo, deps, docs, drill, lint, qemu, released, run, sim, spec,
-    stacks, style,
+    budgets, check, compare, cross, demo, deps, docs, drill, lint, qemu, released, run, serve, sim,
+    spec, stacks, style,
 };
 
 /// A run builds everything once, and what makes the next build quicker slows this one.
@@ -91,6 +91,7 @@ const STAGES: &[Stage] = &[
     full("stacks", "an etcd cluster from its manifest", |_| stacks::stage()),
     full("compare", "files behave as under Docker and Kubernetes", |_| compare::stage()),
     full("dashboard", "the page in a browser", |_| dashboard::stage()),
+    full("serve", "the team's service with a provider, a fuzzer and load", serve::stage),
     full("site", "the manual builds as a site", |_| docs::build()),
     full("cross", "the programs compile for arm64 and macOS", |_| cross::check()),
     full("budgets", "release binaries and boot images have not grown", |_| budgets::stage()),

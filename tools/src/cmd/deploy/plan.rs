@@ -30,11 +30,7 @@ pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
             }
         }
     }
-    let volumes = &preview.volumes;
-    let stops = volumes.predecessors.iter().filter(|old| !old.is_stopped || old.is_deleted);
-    let lines = preview.notes.iter().cloned().chain(stops.map(ToString::to_string));
-    let lines = lines.chain(volumes.changes.iter().map(ToString::to_string));
-    for line in lines.chain(volumes.unused.iter().map(ToString::to_string)) {
+    for line in preview.lines() {
         match format {
             Format::Table | Format::Wide => println!("{}", crate::redact::passwords(&line)),
             Format::Json | Format::Name => context.note(line),

@@ -15,10 +15,10 @@ const CHANGES_MAX: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Change {
     /// `replicas`, `container.web.env.MODE`.
-    key: String,
+    pub key: String,
     /// The value in TOML syntax; `None` if the key is new.
-    before: Option<String>,
-    after: Option<String>,
+    pub before: Option<String>,
+    pub after: Option<String>,
 }
 
 impl Change {

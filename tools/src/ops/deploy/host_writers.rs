@@ -1,7 +1,7 @@
 //! Keeps a second server off a database in a host path. Only the command checks that: a host path
 //! has no record that could hold a consent.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use client::routes;
 use client::types::HostDatabase;
 use planner::HazardKind;
@@ -53,11 +53,12 @@ pub async fn check(
                 None if is_crowded => "its own replicas",
                 None => continue,
             };
-            bail!(
+            let text = format!(
                 "{name} would write {path} on {node} beside {rival}; it holds a data directory of \
                  {server}, which a second server would destroy. Use another path, mount it \
-                 read-only, or pass --force {word}\nnothing was submitted"
+                 read-only, or pass --force {word}"
             );
+            return Err(crate::ops::failure::hazard(word, text));
         }
     }
     Ok(())

@@ -35,6 +35,8 @@ pub struct View {
     /// The same as text.
     #[serde(skip)]
     pub description: String,
+    #[serde(skip)]
+    pub document: String,
     /// The changes to the named volumes that it mounts.
     pub volumes: Vec<VolumeChange>,
     /// Volumes with data that it mounts now, and that no app would mount afterwards.
@@ -57,6 +59,17 @@ pub struct Preview {
     deletions: Vec<String>,
     /// The ports and host names that two of the apps publish.
     clashes: Vec<String>,
+}
+
+impl Preview {
+    /// The notes, and what happens to volumes and their former apps.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        let volumes = &self.volumes;
+        let stops = volumes.predecessors.iter().filter(|old| !old.is_stopped || old.is_deleted);
+        let lines = self.notes.iter().cloned().chain(stops.map(ToString::to_string));
+        let lines = lines.chain(volumes.changes.iter().map(ToString::to_string));
+        lines.chain(volumes.unused.iter().map(ToString::to_string))
+    }
 }
 
 /// Plans each app independently of the others.
@@ -212,6 +225,7 @@ async fn of(
         is_new: now.is_none(),
         changes: changes.unwrap_or_default(),
         description,
+        document: source.document.clone(),
         volumes,
         unused_volumes: unused.cloned().collect(),
         values: Vec::new(),

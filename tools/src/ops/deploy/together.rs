@@ -14,7 +14,7 @@ use crate::ops::app::outcome::{End, Outcome};
 use crate::ops::app::stack::Member;
 use crate::ops::app::wait::WaitOptions;
 use crate::ops::context::Context;
-use crate::ops::release::revisions::{Entry, Progress, Revisions};
+use crate::ops::release::revisions::{Entry, Progress, Revisions, check_expected};
 use crate::ops::release::{OutdatedPlan, Receipt, Release, State, await_turn};
 use crate::ops::report::Repetition;
 use crate::ops::specs::{self, Change, Input, ValueState};
@@ -30,6 +30,8 @@ pub struct Rollouts {
     pub outcomes: Vec<Outcome>,
     /// The specs of the apps that became ready and publish a port.
     pub published: Vec<Spec>,
+    /// The revision that it has made; `None` if nothing has changed.
+    pub revision: Option<u64>,
 }
 
 /// Deploys several specs, a directory of them or a Compose file.
@@ -38,6 +40,9 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     let (change, Proposal { release, unused, .. }, revisions, submitted) = loop {
         let (change, mut proposal) = checked(context, args).await?;
         let revisions = Revisions::read(context, change.namespaces()).await?;
+        if let Some(expected) = args.if_revision {
+            check_expected(expected, revisions.current(&proposal.release.state.members()))?;
+        }
         begin(context, &revisions, &mut proposal.release, &args.message).await?;
         match apply(context, &proposal.release, &proposal.volumes, options).await {
             Err(error) if error.is::<OutdatedPlan>() && attempts.next().is_some() => {
@@ -76,11 +81,12 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
             context.note(format!("old versions of configs were not deleted: {error:#}"));
         }
     }
+    let revision = release.entry.as_ref().map(|entry| entry.revision);
     let is_served =
         |name: &str| outcomes.iter().any(|it| it.name() == name && it.outcome == End::Served);
     let served = release.wanted.apps.into_iter().filter(|app| is_served(&app.name));
     let published = served.filter_map(|app| app.spec).filter(|it| !it.publish.is_empty()).collect();
-    Ok(Rollouts { outcomes, published })
+    Ok(Rollouts { outcomes, published, revision })
 }
 
 /// Says how the release has ended that a repeated command has only watched.

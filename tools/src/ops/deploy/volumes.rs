@@ -34,6 +34,7 @@ use self::inventory::Inventory;
 use self::stack::Stack;
 use self::takeover::Predecessor;
 use crate::ops::context::Context;
+use crate::ops::failure::{Hazard, refusal};
 use crate::ops::specs::{Change, Input};
 use crate::ops::volumes::classes;
 use crate::ops::volumes::named::{self, Request};
@@ -149,6 +150,8 @@ pub struct VolumePlan {
     warnings: Vec<String>,
     /// Why the change must not be made, each with the way out.
     refusals: Vec<String>,
+    /// Those of them that [`FORCE_WORD`] can lift.
+    hazards: Vec<String>,
     requests: Vec<Request>,
     copies: Vec<copies::LocalCopy>,
     /// The shares whose storage classes must be saved first.
@@ -217,7 +220,10 @@ impl VolumePlan {
         if self.refusals.is_empty() {
             return Ok(());
         }
-        bail!("{}\nnothing was submitted", self.refusals.join("\n"))
+        let hazards =
+            self.hazards.iter().map(|text| Hazard { word: FORCE_WORD, text: text.clone() });
+        let message = format!("{}\nnothing was submitted", self.refusals.join("\n"));
+        Err(refusal(hazards.collect(), message))
     }
 
     /// Asks the flock where the new volumes would go. It changes nothing.

@@ -74,6 +74,21 @@ pub struct Revisions {
     pub entries: BTreeMap<u64, Entry>,
 }
 
+/// A project is not at the revision that its change was meant for.
+#[derive(Debug, thiserror::Error)]
+#[error("the project is at revision {current}, not at {expected}; nothing was submitted")]
+pub struct RevisionChanged {
+    expected: u64,
+    current: u64,
+}
+
+/// # Errors
+/// [`RevisionChanged`].
+pub fn check_expected(expected: u64, current: u64) -> Result<()> {
+    anyhow::ensure!(expected == current, RevisionChanged { expected, current });
+    Ok(())
+}
+
 async fn records(context: &Context, namespace: &str) -> Result<Vec<Record>> {
     let mut records = context.records(&Key::Config(namespace, PREFIX).to_string()).await?;
     records.retain(|record| !record.is_tombstone());
@@ -82,7 +97,9 @@ async fn records(context: &Context, namespace: &str) -> Result<Vec<Record>> {
 
 /// Deletes the revisions of a namespace that has no apps left.
 pub async fn prune(context: &Context, namespace: &str) -> Result<()> {
-    let records = records(context, namespace).await?;
+    let mut records = records(context, namespace).await?;
+    let requests = Key::Config(namespace, values::REQUESTS).to_string();
+    records.extend(context.record(&requests).await?.filter(|record| !record.is_tombstone()));
     if !records.is_empty() && stack::members(context, [namespace].into()).await?.is_empty() {
         for last in &records {
             context.submit(&context.operator()?.record(&last.key, Some(last), None)).await?;
@@ -113,6 +130,13 @@ impl Revisions {
     #[must_use]
     pub fn last(&self) -> Option<&Entry> {
         self.entries.values().next_back()
+    }
+
+    /// The newest revision of the namespaces with these apps; 0 if they have none.
+    #[must_use]
+    pub fn current(&self, members: &[stack::Member]) -> u64 {
+        let deployed = members.iter().map(|member| member.submission.revision);
+        deployed.chain(self.last().map(|last| last.revision)).max().unwrap_or(0)
     }
 
     /// The last revision, if its steps were not all taken.

@@ -147,7 +147,9 @@ pub fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
 
 /// Converts objects without any file.
 pub fn convert_stored(stored: Vec<SourceObject>, args: &ComposeOptions) -> Result<Conversion> {
-    Ok(compose::convert_stored(&Request { stored, ..request(&[], args)? })?)
+    let request = Request { stored, ..request(&[], args)? };
+    let request = args.checkout.iter().fold(request, |request, it| it.confine(request));
+    Ok(compose::convert_stored(&request)?)
 }
 
 fn from_disk(request: &Request, args: &ComposeOptions) -> Result<Conversion> {

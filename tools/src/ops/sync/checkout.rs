@@ -1,4 +1,4 @@
-//! All that the files of a commit can read: each other, and the variables given for them.
+//! All that the files of a commit or an upload can read: each other, and the variables given for them.
 //!
 //! The right to push is not the right to read the follower's key, token or environment, but a
 //! Compose file can name any path and any variable.
@@ -7,8 +7,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
+use anyhow::ensure;
 use compact::BTreeMap;
 use compose::{Conversion, Entry, Files, PullPolicy, Request};
+
+use crate::ops::specs::Change;
 
 /// The work tree of a commit. Nothing writes to it while it is read.
 #[derive(Clone)]
@@ -25,6 +28,29 @@ impl fmt::Debug for Checkout {
 }
 
 impl Checkout {
+    pub(in crate::ops) fn new(root: PathBuf, variables: BTreeMap<String, String>) -> Self {
+        Self { root, variables }
+    }
+
+    /// Refuses what only makes sense on an operator's machine.
+    pub(in crate::ops) fn check(&self, draft: &Change) -> anyhow::Result<()> {
+        for source in &draft.sources {
+            ensure!(
+                !source.document.contains(&*self.root.to_string_lossy()),
+                "{} refers to a directory of the checkout, which no node has; mount it with \
+                 `:ro`, or put its files into the image",
+                source.app()
+            );
+            let mut zones = source.spec.schedule.iter().map(|schedule| &schedule.zone);
+            ensure!(
+                !zones.any(|zone| zone.starts_with('/') || zone.contains("..")),
+                "the time zone of {} is a path outside the repository; write one like `Europe/Berlin`",
+                source.app()
+            );
+        }
+        Ok(())
+    }
+
     /// Follows the links of a path. It is `PermissionDenied` if it begins or ends outside.
     pub(super) fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         let target = path.starts_with(&self.root).then(|| path.canonicalize()).transpose()?;
@@ -33,7 +59,7 @@ impl Checkout {
         })
     }
 
-    fn confine(&self, request: Request) -> Request {
+    pub(in crate::ops) fn confine(&self, request: Request) -> Request {
         let first = request.files.first().map(PathBuf::as_path);
         let dir = first.and_then(|path| if path.is_dir() { Some(path) } else { path.parent() });
         let current_dir = dir.unwrap_or(&self.root).to_owned();
@@ -53,11 +79,7 @@ impl Checkout {
         let mut converted = compose::convert(self, &self.confine(request))?;
         for path in converted.copies.values().chain(converted.contents.values()) {
             let message = |error| format!("cannot copy {}: {error}", path.display());
-            self.resolve(path).map_err(|error| compose::Error {
-                at: None,
-                message: message(error),
-                help: None,
-            })?;
+            self.resolve(path).map_err(|error| compose::Error::new(message(error)))?;
         }
         // A name without a slash is one that the converter made up, or of no registry of the user.
         for build in converted.builds.drain(..).filter(|build| build.image.contains('/')) {

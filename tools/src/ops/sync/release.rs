@@ -58,7 +58,8 @@ impl Release {
             (ComposeOptions { force: vec!["all".into()], ..compose.clone() }, Notes::default());
         let draft = specs::change(&files, &lenient, &notes)
             .map_err(|error| anyhow!("{error:#}{}", notes.0.into_inner().unwrap_or_default()))?;
-        let namespace = check(&draft, root)?;
+        checkout.check(&draft)?;
+        let namespace = namespace(&draft)?;
         let (what, more) = files.split_first().context("no path is given")?;
         let (what, more) = (what.clone(), more.to_vec());
         let Settings { pull, remove_orphans, .. } = *settings;
@@ -117,28 +118,12 @@ fn check_links(checkout: &Checkout, path: &Path, options: &ComposeOptions) -> Re
     Ok(())
 }
 
-/// Refuses what only makes sense on an operator's machine. Returns the namespace.
-fn check(draft: &Change, root: &Path) -> Result<String> {
-    for source in &draft.sources {
-        ensure!(
-            !source.document.contains(&*root.to_string_lossy()),
-            "{} refers to a directory of the checkout, which no node has; mount it with \
-             `:ro`, or put its files into the image",
-            source.app()
-        );
-        let mut zones = source.spec.schedule.iter().map(|schedule| &schedule.zone);
-        ensure!(
-            !zones.any(|zone| zone.starts_with('/')),
-            "the time zone of {} is a path outside the repository; write one like `Europe/Berlin`",
-            source.app()
-        );
-    }
-    let mut namespaces = draft.namespaces();
+/// Returns the one namespace of the files.
+fn namespace(draft: &Change) -> Result<String> {
     for value in draft.stack.iter().flat_map(|stack| &stack.values) {
         ensure!(value.name != status::CONFIG, "the name {} is reserved; rename it", value.name);
-        namespaces.insert(&value.namespace);
     }
-    match Vec::from_iter(namespaces).as_slice() {
+    match Vec::from_iter(draft.all_namespaces()).as_slice() {
         _ if draft.sources.is_empty() => bail!("the files have no app"),
         [one] => Ok((*one).to_owned()),
         several => bail!(

@@ -122,7 +122,7 @@ impl Status {
         Some(Self { project: project.to_owned(), ..serde_json::from_slice(&config.bytes).ok()? })
     }
 
-    pub(super) async fn load(context: &Context, project: &str) -> Result<Option<Self>> {
+    pub(in crate::ops) async fn load(context: &Context, project: &str) -> Result<Option<Self>> {
         Ok(context.record(&key(project)).await?.as_ref().and_then(Self::decode))
     }
 

@@ -90,6 +90,18 @@ scrapes_three_nodes() {
     curl -sS 'http://127.0.0.1:9090/api/v1/query?query=sum(up)' | jq -e '.data.result[0].value[1] == "3"'
 }
 
+# Installs `quelea serve` on the first machine, and sets $URL and $TOKEN.
+service_as_unit() {
+    local dir=$HOME/team
+    quelea flock operator add shop --verb deploy,secret --namespace shop --out "$dir/shop"
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:10.0.0.11 \
+        -keyout "$dir/key.pem" -out "$dir/certificate.pem"
+    printf 'certificate = "certificate.pem"\nkey = "key.pem"\n' >"$dir/serve.toml"
+    tar -C "$HOME" -c team | ssh root@10.0.0.11 'tar -x && quelea --flock team/shop serve install team && rm -r team'
+    TOKEN=$(quelea serve token add ci --role shop)
+    export TOKEN URL=https://10.0.0.11:7443 SSL_CERT_FILE=$dir/certificate.pem CURL_CA_BUNDLE=$dir/certificate.pem
+}
+
 before() {
     case $1 in
     start/tutorial)
@@ -120,6 +132,17 @@ before() {
         git config --global user.name test
         git config --global user.email test@example.com
         ;;
+    guides/team)
+        three_nodes
+        echo secret >"$HOME/client-secret"
+        echo 'resolve = quelea.internal:443:10.0.0.13' >"$HOME/.curlrc"
+        ;;
+    guides/http-api)
+        for tag in nginx:1.27 nginx:1.28; do pack "$tag"; done
+        three_nodes
+        service_as_unit
+        PATH=$CLONE/target/api-tools/bin:$PATH
+        ;;
     guides/alerts-and-metrics)
         three_nodes
         serve python3 -u "$CLONE/tools/tests/flock/manual/webhook.py"
@@ -142,6 +165,11 @@ after() {
         for received in '"firing"' '"resolved"' 'GET /ping'; do eventually grep "$received" "$HOME/servers.log"; done
         serve prometheus --config.file prometheus.yml --storage.tsdb.path data --web.listen-address 127.0.0.1:9090
         eventually scrapes_three_nodes
+        ;;
+    guides/team)
+        # Only the chosen nodes run the service and can read its keys.
+        quelea ps quelea-system/serve -o json | jq -e '[.pods[].node] | sort == ["n1", "n2"]'
+        quelea secret ls -n quelea-system -o json | jq -e '.[0].readers == ["n1", "n2"]'
         ;;
     guides/upgrade)
         for number in 1 2 3; do agent_ends_with "root@10.0.0.1$number" two; done

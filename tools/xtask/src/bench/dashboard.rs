@@ -1,6 +1,6 @@
 //! The dashboard in headless Chromium: its tests, its speed and its screenshots.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
@@ -44,10 +44,15 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn scripts(built: &Path, screenshots: &str) -> Result<String> {
+/// Returns the directory with the packages that drive the browser.
+pub(crate) fn browser_packages() -> Result<PathBuf> {
     run::install(PROGRAMS)?;
-    let packages = run::root().join("target/browser");
-    crate::lint::npm_install(&packages, &PACKAGES)?;
+    let dir = run::root().join("target/browser");
+    crate::lint::npm_install(&dir, &PACKAGES).map(|()| dir)
+}
+
+fn scripts(built: &Path, screenshots: &str) -> Result<String> {
+    let packages = browser_packages()?;
     crate::packages::backups::install_with_s3_server()?;
     let flock = Flock::named(built, &format!("dashboard-{}", std::process::id()))?;
     let (repository, grants) = (flock.path("repository"), flock.path("grants.toml"));

@@ -9,7 +9,7 @@ use super::Tier;
 use crate::bench::dashboard;
 use crate::packages::{Plan, Requirement, backups, debian};
 use crate::qemu::{self, BUSYBOX};
-use crate::{lint, release, run, sudo};
+use crate::{lint, release, run, serve, sudo};
 
 const UNIT: &[Requirement] = &[
     ("ip", "iproute2"),
@@ -94,6 +94,7 @@ fn packages(stage: &str, tier: Tier) -> Vec<Requirement<'static>> {
         "qemu" => qemu::packages(tier),
         "stacks" => vec![("mmdebstrap", "mmdebstrap")],
         "dashboard" => dashboard::PROGRAMS.to_vec(),
+        "serve" => [dashboard::PROGRAMS, serve::PROGRAMS].concat(),
         _ => Vec::new(),
     }
 }
@@ -127,6 +128,7 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
     let plan = Plan::new(&Vec::from_iter(stages.iter().flat_map(|stage| packages(stage, tier))));
     let lacks_restic = any(&["unit", "released", "upgrade"]) && !backups::has_restic();
     let has_guests = any(&["unit", "qemu", "budgets"]);
+    let needs_python = any(&["serve"]) || is_full && any(&["unit"]);
     plan.announce();
     let downloads = [
         (lacks_restic && !lacks_s3, "Debian 13's restic"),
@@ -134,7 +136,8 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
         (has_guests, "Debian 12's kernels and boot loaders"),
         (any(&["lint"]), "ESLint and TypeScript from npm"),
         (any(&["site"]), "mdBook from conda-forge"),
-        (any(&["dashboard"]), "Playwright and axe from npm"),
+        (any(&["dashboard", "serve"]), "Playwright and axe from npm"),
+        (needs_python, "Schemathesis and a generator of clients from PyPI"),
         (any(&["cross"]), "Zig from PyPI and Rust's library; apt-get installs gcc for arm64"),
     ];
     for (_, what) in downloads.iter().filter(|(is_needed, _)| *is_needed) {
@@ -145,6 +148,9 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
         backups::install_with_s3_server()?;
     } else if lacks_restic {
         backups::install_restic()?;
+    }
+    if needs_python {
+        serve::python_tools()?;
     }
     if has_guests { debian::prepare_for_guests() } else { Ok(()) }
 }

@@ -8,15 +8,25 @@ use super::{Access, Audit, Route};
 use crate::ErrorCode;
 
 const INTRODUCTION: &str = "\
-# The HTTP API
+# The nodes' API
 
 Every node serves the API over HTTP/1.1: on TCP port 7402 with mutual TLS, and on a unix socket for
 root. `quelea` uses nothing else. Any node answers for the whole flock; a route that speaks of
 \"this node\" has to be sent to the node in question, directly or through the relay route.
 
+Use it to read and to watch. Changes are records that only `quelea` can sign, so a program deploys through
+[`quelea serve`](serve.md). To connect, take an [operator's](operators.md) bundle. Each node's certificate has the
+name `node.quelea`:
+
+```sh
+curl --cacert ann/ca.pem --cert ann/operator.pem --key ann/operator.key \\
+    --resolve node.quelea:7402:10.0.0.11 https://node.quelea:7402/v1/apps
+sudo curl --unix-socket /run/quelea/api.sock http://localhost/v1/apps    # on a node
+```
+
 Bodies are JSON unless a row says otherwise. Both sides ignore unknown fields, so versions can mix.
 An error has a 4xx or 5xx status and a [Failure](#failure) as its body. `?name` is a query
-parameter. After an \"HTTP 101 upgrade\" the connection carries another protocol.
+parameter; a switch is written `?follow=true`. After an \"HTTP 101 upgrade\" the connection carries another protocol.
 
 | access | callers |
 |---|---|

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use compose::{Conversion, ValueObject};
 use planner::HazardKind;
 use records::{Key, Verb};
@@ -120,11 +120,11 @@ impl SourceSet {
             && !args.compose.force.iter().any(|it| it == word)
             && specs::manifests(dir).iter().any(is_left_out)
         {
-            bail!(
+            let text = format!(
                 "{name} would lose routes or network rules that may come from other files; run \
-                 all files of the project together once, or pass --force {word}\nnothing was \
-                 submitted"
+                 all files of the project together once, or pass --force {word}"
             );
+            return Err(crate::ops::failure::hazard(word, text));
         }
         Ok(())
     }

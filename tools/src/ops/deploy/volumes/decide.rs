@@ -214,7 +214,10 @@ impl VolumePlan {
             adoption::origin(stack, demand, all, choices)
         };
         match origin {
-            Origin::Undecided(question) => return self.refusals.push(question),
+            Origin::Undecided(question) => {
+                self.hazards.extend((!choices.accepts_empty).then(|| question.clone()));
+                return self.refusals.push(question);
+            }
             Origin::Empty if demand.is_external() => {
                 return self.refusals.push(no_external(demand));
             }

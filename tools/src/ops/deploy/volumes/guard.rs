@@ -40,7 +40,9 @@ pub(super) fn check(stack: &Stack<'_>, choices: &Choices, plan: &mut VolumePlan)
             if !choices.accepts_empty && !data.name.is_empty() {
                 let found =
                     new_mounts.iter().find_map(|new| refusal(stack, plan, &old, &data, new));
-                plan.refusals.extend(found.filter(|text| !plan.refusals.contains(text)));
+                let found = found.filter(|text| !plan.refusals.contains(text));
+                plan.hazards.extend(found.clone());
+                plan.refusals.extend(found);
             }
             // An earlier deployment has reported the volumes of a stopped orphan.
             if relation == Relation::Orphan && app.is_stopped {

@@ -12,17 +12,20 @@ use records::{Grants, Verb};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Reply, Role, ServerState, failed};
+use super::{Reply, ServerState, failed};
 use crate::ops::app::history::{self, Version};
-use crate::ops::app::{changes, spec, stack};
+use crate::ops::app::{changes, spec, stack, summary};
 use crate::ops::backup::schedule;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::monitor::timeline::{Filter, Reader};
 use crate::ops::monitor::{alerts, usage};
 use crate::ops::pod::logs;
 use crate::ops::project::Project;
+use crate::ops::serve::auth::Caller;
+use crate::ops::serve::problem::Problem;
 use crate::ops::volumes::{self, from_backup, target};
-use crate::ops::{image, ingress, list, values};
+use crate::ops::{image, ingress, list, sync, values};
+use crate::text::actor;
 
 /// The page gets this many of the latest events or log lines.
 const ROWS_MAX: usize = 500;
@@ -40,6 +43,7 @@ pub(super) enum View {
     History,
     Revisions,
     Project,
+    About,
     Volumes,
     Hosts,
     Images,
@@ -74,21 +78,19 @@ fn present(text: &str) -> Option<String> {
 
 pub(super) async fn serve(
     State(server): ServerState,
-    Extension(role): Extension<Role>,
+    Extension(caller): Extension<Caller>,
     Path(view): Path<View>,
     Query(parameters): Query<Parameters>,
 ) -> Reply<Json<Value>> {
     if matches!(view, View::Spec | View::Diff | View::Logs | View::Snapshots) {
-        role.require_operator()?;
+        caller.require_operator().map_err(Problem::into_text)?;
     }
-    server
-        .run(async move |context| read(context, role, view, parameters).await)
-        .await
-        .map(Json)
-        .map_err(failed)
+    let own = caller.clone();
+    let work = async move |context: &Context| read(context, &own, view, parameters).await;
+    server.read(&caller, work).await.map(Json).map_err(failed)
 }
 
-async fn read(context: &Context, role: Role, view: View, of: Parameters) -> Result<Value> {
+async fn read(context: &Context, caller: &Caller, view: View, of: Parameters) -> Result<Value> {
     let name = of.name.as_str();
     // They become parts of a node's paths, and a project could also be a local file.
     let (namespace, rest) = split_namespace(name);
@@ -100,7 +102,7 @@ async fn read(context: &Context, role: Role, view: View, of: Parameters) -> Resu
         found.with_context(|| format!("no project {namespace}"))
     };
     Ok(match view {
-        View::Session => session(context, role).await?,
+        View::Session => session(context, caller).await?,
         View::Alerts => {
             let alerts::Alerts { alerts, notes } = alerts::list(context).await?;
             // An operator of one namespace cannot read them.
@@ -121,13 +123,13 @@ async fn read(context: &Context, role: Role, view: View, of: Parameters) -> Resu
         }
         View::Why => json!(list::why(context, name).await?),
         View::History => {
-            history::history(context, name).await?.iter().map(|it| version(it, role)).collect()
+            history::history(context, name).await?.iter().map(|it| version(it, caller)).collect()
         }
         View::Revisions => {
             let revisions = project().await?.history(context).await?.into_iter().map(|it| {
-                let apps = it.apps.iter().map(|(app, it)| (app.clone(), version(it, role)));
+                let apps = it.apps.iter().map(|(app, it)| (app.clone(), version(it, caller)));
                 json!({
-                    "revision": it.revision, "at_ms": it.at_ms, "operator": it.operator,
+                    "revision": it.revision, "at_ms": it.at_ms, "operator": actor(&it.operator, &it.person),
                     "ended": it.ended, "restores": it.restores, "apps": Value::from_iter(apps),
                 })
             });
@@ -137,6 +139,13 @@ async fn read(context: &Context, role: Role, view: View, of: Parameters) -> Resu
             let mut stacks = [stack::Stack { name: namespace.into(), ..Default::default() }];
             stack::add_contents(context, &mut stacks).await?;
             json!(stacks[0])
+        }
+        View::About => {
+            let git = sync::status::Status::load(context, namespace).await?.map(|it| {
+                let source = crate::redact::passwords(&it.origin.to_string());
+                json!({ "source": source, "commit": it.deployed_short(), "state": it.state })
+            });
+            json!({ "app": summary::read(context, name).await?, "git": git })
         }
         View::Volumes => {
             let (rows, silent) = volumes::list::rows(context).await?;
@@ -168,7 +177,7 @@ async fn read(context: &Context, role: Role, view: View, of: Parameters) -> Resu
 }
 
 /// The flock's name, and what the link and the key allow. The nodes enforce the latter.
-async fn session(context: &Context, role: Role) -> Result<Value> {
+async fn session(context: &Context, caller: &Caller) -> Result<Value> {
     let status: Status = context.endpoint.get(&routes::status()).await?;
     let key = match context.operator() {
         Ok(operator) => context.trust().await?.operator(operator.name()),
@@ -176,10 +185,13 @@ async fn session(context: &Context, role: Role) -> Result<Value> {
     };
     let grants = key.as_ref().map(Grants::of).unwrap_or_default();
     let namespace = key.as_ref().and_then(|key| key.namespaces.first()).map(String::as_str);
-    let is_operator = role == Role::Operator;
+    let is_operator = !caller.is_viewer;
     let may = |verb, namespace| is_operator && grants.allow(verb, namespace);
     Ok(json!({
         "flock": status.flock,
+        "member": caller.member.as_ref().map(|it| {
+            json!({ "person": it.person, "role": it.role, "other_roles": it.other_roles })
+        }),
         "may": {
             "deploy": may(Verb::Deploy, namespace), "exec": may(Verb::Exec, namespace),
             "node": may(Verb::Node, None), "specs": is_operator,
@@ -189,10 +201,10 @@ async fn session(context: &Context, role: Role) -> Result<Value> {
 }
 
 /// A line of a history. Its description quotes the spec.
-fn version(it: &Version, role: Role) -> Value {
+fn version(it: &Version, caller: &Caller) -> Value {
     json!({
-        "generation": it.generation, "at_ms": it.at_ms, "operator": it.operator, "ended": it.ended,
-        "fault": it.fault, "change": if role == Role::Operator { &it.description } else { &it.change },
+        "generation": it.generation, "at_ms": it.at_ms, "operator": actor(&it.operator, &it.person), "ended": it.ended,
+        "fault": it.fault, "change": if caller.is_viewer { &it.change } else { &it.description },
     })
 }
 

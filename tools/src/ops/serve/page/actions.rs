@@ -3,15 +3,16 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use futures_util::future::LocalBoxFuture;
 
-use super::{Reply, Role, ServerState, failed};
-use crate::ops::context::Target;
+use super::{Reply, ServerState, failed};
+use crate::ops::context::Context;
+use crate::ops::serve::auth::Caller;
+use crate::ops::serve::problem::Problem;
+use crate::ops::serve::worker;
 
 /// Reads the words of a command, and calls its operation. Both results are the messages.
-pub type Interpreter = fn(Target, Vec<String>) -> anyhow::Result<String>;
-
-/// As a main thread's.
-const STACK_BYTES: usize = 8 << 20;
+pub type Interpreter = fn(Context, Vec<String>) -> LocalBoxFuture<'static, anyhow::Result<String>>;
 
 const COMMANDS: [&str; 18] = [
     "scale",
@@ -41,23 +42,32 @@ fn is_allowed(words: &[String]) -> bool {
         command.split(' ').enumerate().all(|(at, word)| words.get(at).is_some_and(|it| it == word))
     };
     let mut options = words.iter().filter(|word| word.starts_with('-'));
-    COMMANDS.iter().any(is_meant) && options.all(|word| OPTIONS.contains(&word.as_str()))
+    // A command would read such a word as a file.
+    let is_path = |word: &String| word.starts_with(['/', '.']) || word.contains("..");
+    COMMANDS.iter().any(is_meant)
+        && options.all(|word| OPTIONS.contains(&word.as_str()))
+        && !words.iter().any(is_path)
 }
 
 pub(super) async fn run(
     State(server): ServerState,
-    Extension(role): Extension<Role>,
+    Extension(caller): Extension<Caller>,
     Json(words): Json<Vec<String>>,
 ) -> Reply<String> {
-    role.require_operator()?;
+    caller.require_operator().map_err(Problem::into_text)?;
     if !is_allowed(&words) {
         return Err((StatusCode::FORBIDDEN, "The dashboard has no such command.".into()));
     }
-    let (target, interpret) = (server.target.clone(), server.interpret);
+    let mut names = words.iter().flat_map(|word| word.split(['/', '=', ',']));
+    names.try_for_each(|name| caller.check_namespace(name)).map_err(Problem::into_text)?;
+    let slot = server.limits.slot(caller.name()).map_err(Problem::into_text)?;
     let (sender, result) = tokio::sync::oneshot::channel();
     // It goes on if the page is closed.
-    let work = move || drop(sender.send(interpret(target, words)));
-    std::thread::Builder::new().stack_size(STACK_BYTES).spawn(work).map_err(failed)?;
+    let work = async move || {
+        let command = async { (server.interpret)(caller.context().await?, words).await };
+        drop((sender.send(command.await), slot));
+    };
+    worker::start(work).map_err(Problem::into_text)?;
     result.await.map_err(failed)?.map_err(|error| (StatusCode::CONFLICT, format!("{error:#}")))
 }
 
@@ -89,6 +99,8 @@ mod tests {
             "backup",
             "stop web --flock /x",
             "stop -n a",
+            "stop /etc/compose.yaml",
+            "rollback shop/../../a.toml",
         ] {
             assert!(!runs(line), "{line}");
         }

@@ -16,11 +16,13 @@ use client::types::Exec;
 use serde::Deserialize;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
-use super::{Reply, Role, Server, ServerState};
-use crate::ops::context::Context;
+use super::{Reply, Server, ServerState};
+use crate::ops::context::{Context, split_namespace};
 use crate::ops::pod::exec::{Frame, Session};
+use crate::ops::serve::auth::Caller;
+use crate::ops::serve::problem::Problem;
 
-pub(super) const PROTOCOL: &str = "quelea-terminal";
+pub(in crate::ops::serve) const PROTOCOL: &str = "quelea-terminal";
 /// Messages queued in each direction; a full queue slows its sender down.
 const QUEUE_MAX: usize = 64;
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -37,19 +39,27 @@ pub(super) struct Request {
 
 pub(super) async fn open(
     State(server): ServerState,
-    Extension(role): Extension<Role>,
+    Extension(caller): Extension<Caller>,
     Query(request): Query<Request>,
     upgrade: WebSocketUpgrade,
 ) -> Reply<Response> {
-    role.require_operator()?;
+    caller.require_operator().map_err(Problem::into_text)?;
+    caller.check_namespace(split_namespace(&request.pod).0).map_err(Problem::into_text)?;
     let upgrade = upgrade.protocols([PROTOCOL]).max_message_size(MESSAGE_BYTES_MAX);
-    Ok(upgrade.on_upgrade(move |socket| async move { serve(&server, request, socket).await }))
+    Ok(upgrade
+        .on_upgrade(move |socket| async move { serve(&server, &caller, request, socket).await }))
 }
 
-async fn serve(server: &Server, request: Request, mut socket: WebSocket) {
+async fn serve(server: &Server, caller: &Caller, request: Request, mut socket: WebSocket) {
     let ((input, frames), (sender, mut output)) =
         (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
-    let session = server.run(async move |context| session(context, request, frames, sender).await);
+    let work = async move |context: &Context| session(context, request, frames, sender).await;
+    let session = async {
+        tokio::select! {
+            end = server.read(caller, work) => end,
+            problem = server.revocation(caller) => Err(problem.into()),
+        }
+    };
     let socket = &mut socket;
     let relay = async move {
         loop {

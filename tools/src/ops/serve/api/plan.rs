@@ -1,0 +1,113 @@
+//! The preview of a deployment.
+
+use anyhow::Result;
+use axum::Json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::call::Call;
+use super::changes::Force;
+use super::status::current_revision;
+use super::upload::{self, Upload};
+use crate::ops::app::changes::changes;
+use crate::ops::deploy::plan::{self, View};
+use crate::ops::failure;
+use crate::ops::serve::problem::Hazard;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PlanQuery {
+    #[serde(default)]
+    force: Force,
+    /// Delete the apps that came from the same files and are no longer in them.
+    #[serde(default)]
+    remove_orphans: bool,
+}
+
+/// What a deployment would do.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Plan {
+    /// The revision that the plan is based on. Send it as `If-Match` with the deployment.
+    revision: u64,
+    apps: Vec<AppPlan>,
+    /// The deployment is refused unless `force` names these.
+    hazards: Vec<Hazard>,
+    /// Why it would not succeed even then, such as replicas without a place.
+    problems: Vec<String>,
+    /// What else would happen: to volumes, secrets, configs and other apps.
+    notes: Vec<String>,
+}
+
+/// What would happen to one app.
+#[derive(Serialize, JsonSchema)]
+struct AppPlan {
+    name: String,
+    is_new: bool,
+    changes: Vec<KeyChange>,
+    pods_stay: u32,
+    pods_start: u32,
+    pods_end: u32,
+    /// Each mount with its kind.
+    mounts: Vec<String>,
+}
+
+/// A key of the spec that would change. Values are in TOML syntax, without passwords.
+#[derive(Serialize, JsonSchema)]
+struct KeyChange {
+    key: String,
+    before: Option<String>,
+    after: Option<String>,
+}
+
+impl From<&View> for AppPlan {
+    fn from(view: &View) -> Self {
+        let all = view.is_new.then(|| changes("", &view.document)).flatten();
+        let all =
+            all.unwrap_or_else(|| view.changes.clone()).into_iter().filter(|it| !it.key.is_empty());
+        Self {
+            name: view.app.clone(),
+            is_new: view.is_new,
+            changes: all
+                .map(|it| KeyChange { key: it.key, before: it.before, after: it.after })
+                .collect(),
+            pods_stay: view.plan.stay,
+            pods_start: view.plan.start.values().sum(),
+            pods_end: view.plan.end,
+            mounts: view.mounts.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+/// Plans as if each hazard were accepted, so that one answer has the changes and all hazards.
+pub(super) async fn plan(call: &Call, query: PlanQuery, upload: Upload) -> Result<Json<Plan>> {
+    let (_files, mut input) = upload.unpack(call, query.force.words())?;
+    input.remove_orphans = query.remove_orphans;
+    let (revision, mut hazards) = (current_revision(call).await?, Vec::new());
+    let preview = loop {
+        let planned = Box::pin(plan::plan(&call.context, &input)).await;
+        let error = match planned.and_then(|it| it.volumes.check().map(|()| it)) {
+            Ok(preview) => break preview,
+            Err(error) => error,
+        };
+        let force = &mut input.compose.force;
+        let is_new = |it: &&failure::Hazard| force.iter().all(|word| word != it.word);
+        let new = Vec::from_iter(failure::hazards(&error).iter().filter(is_new));
+        if new.is_empty() {
+            return Err(upload::refusal(error));
+        }
+        force.extend(new.iter().map(|it| it.word.to_owned()));
+        let hazard = |it: &failure::Hazard| Hazard { message: call.plain(&it.text), ..it.into() };
+        hazards.extend(new.into_iter().map(hazard));
+    };
+    let problems =
+        plan::check(&preview).err().map(|error| format!("{error:#}")).unwrap_or_default();
+    let mut notes = call.notes();
+    notes.extend(preview.lines().map(|line| call.plain(&crate::redact::passwords(&line))));
+    Ok(Json(Plan {
+        revision,
+        apps: preview.apps.iter().map(AppPlan::from).collect(),
+        hazards,
+        problems: problems.lines().map(str::to_owned).collect(),
+        notes,
+    }))
+}

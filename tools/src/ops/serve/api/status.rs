@@ -1,0 +1,196 @@
+//! The state of a project or of one change. It is read from the flock alone, so any copy of the
+//! service can follow any release.
+
+mod verdict;
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use axum::Json;
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use client::types::{App, Pod, Releases};
+use client::{Error, ErrorCode, routes};
+use releases::Report;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+pub(super) use self::verdict::{AppStatus, State};
+use super::call::Call;
+use super::route::Answer;
+use crate::ops::app::stack::{self, Member};
+use crate::ops::context::Context;
+use crate::ops::failure::{Code, missing};
+use crate::ops::project::Project;
+use crate::ops::release::revisions::{Progress, Revisions};
+use crate::ops::serve::problem::{Problem, bad_request};
+
+const WAIT_S_MAX: u64 = 3600;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Another copy of the service may have made a revision that this one's node lacks for a moment.
+const GOSSIP_TIME: Duration = Duration::from_secs(5);
+
+/// Wait at most this many seconds for the result.
+#[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub(super) struct Wait(#[schemars(range(max = WAIT_S_MAX))] pub(super) u64);
+
+impl Wait {
+    pub(super) fn check(self) -> Result<Duration, Problem> {
+        let time = (self.0 <= WAIT_S_MAX).then(|| Duration::from_secs(self.0));
+        time.ok_or_else(|| bad_request(format!("a request can wait at most {WAIT_S_MAX} s")))
+    }
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WaitQuery {
+    #[serde(default)]
+    wait: Wait,
+}
+
+/// What a status is about. The default is the whole project.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Subject {
+    pub(super) revision: Option<u64>,
+    pub(super) app: Option<String>,
+    /// Releases up to this id had been made before, and their failures do not count.
+    pub(super) after: u64,
+}
+
+/// The state of a project, or of a change to it.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Status {
+    project: String,
+    /// The revision that is followed, or else the project's newest; 0 before its first.
+    revision: u64,
+    pub(super) state: State,
+    /// Why it has not succeeded, or not yet.
+    pub(super) reason: String,
+    apps: Vec<AppStatus>,
+    /// Warnings, and what was done.
+    pub(super) notes: Vec<String>,
+}
+
+impl Answer for Status {
+    fn responses(generator: &mut SchemaGenerator) -> Value {
+        let mut responses = Json::<Self>::responses(generator);
+        let tag = json!({ "description": "The revision.", "schema": { "type": "string" } });
+        responses["200"]["headers"] = json!({ "ETag": tag });
+        responses
+    }
+
+    fn respond(self) -> Response {
+        ([(header::ETAG, format!("\"{}\"", self.revision))], Json(self)).into_response()
+    }
+}
+
+async fn reports(context: &Context, project: &str) -> Result<Vec<Report>> {
+    match context.endpoint.get::<Releases>(&routes::releases(project)).await {
+        Err(Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => Ok(Vec::new()),
+        all => Ok(all?.releases),
+    }
+}
+
+/// The id of the project's newest release.
+pub(super) async fn last_release(call: &Call) -> Result<u64> {
+    Ok(reports(&call.context, call.project()).await?.iter().map(|it| it.id).max().unwrap_or(0))
+}
+
+pub(super) async fn current_revision(call: &Call) -> Result<u64> {
+    let members = stack::members(&call.context, [call.project()].into()).await?;
+    Ok(Revisions::read(&call.context, [call.project()].into()).await?.current(&members))
+}
+
+/// What the history says about a revision. Unlike the apps' state, that outlasts later changes.
+async fn recorded(context: &Context, project: &str, number: u64) -> Result<(State, String)> {
+    let project = Project::find(context, &format!("{project}/")).await?;
+    let history = project.ok_or_else(|| missing("no such project"))?.history(context).await?;
+    let found = history.into_iter().find(|it| it.revision == number);
+    let found = found.ok_or_else(|| missing(format!("revision {number} is no longer known")))?;
+    let mut faults = found.apps.iter().filter(|(_, version)| !version.fault.is_empty());
+    let fault = faults.next().map(|(app, version)| format!("{app}: {}", version.fault));
+    Ok((State::of_history(&found.ended), fault.unwrap_or_default()))
+}
+
+async fn read(context: &Context, project: &str, subject: &Subject) -> Result<Status> {
+    // The records come after the releases, and the apps last. So each is at least as new.
+    let mut releases = reports(context, project).await?;
+    let revisions = Revisions::read(context, [project].into()).await?;
+    let mut members = stack::members(context, [project].into()).await?;
+    let only = |path: String| format!("{path}?namespace={project}");
+    let apps: Vec<App> = context.endpoint.get(&only(routes::apps())).await?;
+    let pods: Vec<Pod> = context.endpoint.get(&only(routes::pods())).await?;
+
+    let current = revisions.current(&members);
+    let revision = subject.revision.unwrap_or(current);
+    if members.is_empty() || revision > current {
+        let what =
+            if members.is_empty() { String::new() } else { format!("revision {revision} of ") };
+        return Err(missing(format!("there is no {what}project {project}")));
+    }
+    let entry = subject.revision.and_then(|number| revisions.entries.get(&number));
+    members.retain(|Member { submission, spec, .. }| {
+        let is_of = |files: &compact::BTreeSet<String>| files.contains(&submission.project);
+        match (&subject.app, subject.revision) {
+            (Some(app), _) => submission.app == *app,
+            _ if spec.as_ref().is_some_and(|spec| spec.runs_as().is_some()) => false,
+            (_, None) => true,
+            _ => submission.revision == revision || entry.is_some_and(|it| is_of(&it.projects)),
+        }
+    });
+    releases.retain(|it| match subject.revision {
+        Some(revision) => it.revision == revision,
+        None => it.id > subject.after || it.phase.is_busy(),
+    });
+    let now_ms = setup::host::wall_ms();
+    let apps = Vec::from_iter(members.iter().map(|it| AppStatus::of(it, &apps, &pods, now_ms)));
+    let release = releases.iter().max_by_key(|it| it.id);
+    let (mut state, mut reason) = verdict::of(release, &members, &apps);
+
+    if entry.is_some_and(|it| it.progress == Progress::Begun) && release.is_none() {
+        (state, reason) = (State::Progressing, "its command has not taken all steps".into());
+    }
+    if subject.revision.is_some() && (revision < current || state == State::Succeeded) {
+        (state, reason) = match recorded(context, project, revision).await? {
+            (State::Superseded, _) if revision == current => (state, reason),
+            (State::Superseded, _) => {
+                (State::Superseded, format!("revision {current} has followed"))
+            }
+            recorded => recorded,
+        };
+    }
+    Ok(Status { project: project.into(), revision, state, reason, apps, notes: Vec::new() })
+}
+
+/// Returns once the subject is no longer progressing, or after the time.
+pub(super) async fn wait_for(call: &Call, subject: &Subject, wait: Wait) -> Result<Status> {
+    let (began, time) = (Instant::now(), wait.check()?);
+    loop {
+        // The node may die meanwhile.
+        let read = async { read(&call.caller.context().await?, call.project(), subject).await };
+        let result = Box::pin(read).await;
+        let patience = match &result {
+            Ok(status) if status.state == State::Progressing => time,
+            Ok(_) => Duration::ZERO,
+            Err(error) if Code::of(error) == Code::Missing => time.min(GOSSIP_TIME),
+            Err(error) if Code::of(error) == Code::Forbidden => Duration::ZERO,
+            Err(_) => time,
+        };
+        if began.elapsed() >= patience {
+            return result.map(|status| Status { notes: call.notes(), ..status });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(super) async fn project(call: &Call, query: WaitQuery, (): ()) -> Result<Status> {
+    wait_for(call, &Subject::default(), query.wait).await
+}
+
+pub(super) async fn revision(call: &Call, query: WaitQuery, (): ()) -> Result<Status> {
+    let revision = call.name("revision").and_then(|number| number.parse().ok());
+    wait_for(call, &Subject { revision, ..Subject::default() }, query.wait).await
+}
