@@ -91,7 +91,7 @@ fn check_key(trust: &Keyring, caller: &Caller) -> Result<Option<KeyRecord>, ApiE
     })
 }
 
-/// Only the API looks at the clock: records are merged whenever they arrive, and alike on all nodes.
+/// Only the API looks at the clock, so that all nodes merge a record alike, whenever it arrives.
 fn check_expiry(name: &str, key: &KeyRecord) -> Result<(), ApiError> {
     if !key.has_expired(host::wall_ms()) {
         return Ok(());
