@@ -75,7 +75,7 @@ export async function startProvider(callback, users) {
   directory.parameters['data-format'].groups = { multiple: true, read: true, write: true, 'profile-read': true };
   await admin('PUT', 'mod/user/database', directory);
   await admin('PUT', 'mod/user/database/reset');
-  await admin('PUT', 'scope/openid', { display_name: 'Open ID', description: '', password_required: true, password_max_age: 0, scheme: {} });
+  await admin('PUT', 'scope/openid', { display_name: 'Open ID', description: 'Open ID', password_required: true, password_max_age: 0, scheme: {} });
   const { privateKey: key, publicKey: cert } = generateKeyPairSync('rsa', {
     modulusLength: 2048,
     publicKeyEncoding: { type: 'spki', format: 'pem' },

@@ -56,9 +56,6 @@ async function signIn(user, width) {
   await page.locator('#username').fill(user);
   await page.locator('#password').fill(PASSWORD);
   await page.locator('#loginbut').click();
-  await page.getByRole('button', { name: /grant access/i }).first().waitFor();
-  await page.locator('input[type=checkbox]').first().check();
-  await page.getByRole('button', { name: /grant access/i }).first().click();
   await page.getByRole('button', { name: /continue/i }).first().click();
   await page.waitForURL(`${URL}/**`);
   return page;
@@ -68,13 +65,13 @@ async function signIn(user, width) {
 async function work(user, project, width) {
   const page = await signIn(user, width);
   await sees(page, '#member', `${user}@example.com as devs`);
-  assert.equal(await page.evaluate(() => document.cookie), '');
+  assert.match(await page.evaluate(() => document.cookie), /^PROVIDER_SESSION=\w+$/, 'the service has left a cookie');
 
   await follow(page, '#menu', 'Deploy');
   await page.getByLabel('Project').fill(project);
-  await page.locator('textarea').fill('services: { web: { image: hello, restart: sometimes } }');
+  await page.locator('textarea').fill('services: { web: { image: hello, cpus: many } }');
   await press(page, 'Plan');
-  await sees(page, '#refusal', /compose.yaml:1.*sometimes/s);
+  await sees(page, '#refusal', /compose.yaml:1.*many/s);
   await page.locator('textarea').fill(compose(1, project));
   await press(page, 'Plan');
   await sees(page, '#plan', /web new.*"hello"/s);

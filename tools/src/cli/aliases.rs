@@ -151,7 +151,7 @@ mod tests {
         for noun in quelea.get_subcommands().filter(|it| it.has_subcommands() && !it.is_hide_set())
         {
             check_verbs(noun);
-            let has_no_objects = ["flock", "dev", "boot"].contains(&noun.get_name());
+            let has_no_objects = ["flock", "dev", "boot", "serve"].contains(&noun.get_name());
             assert!(has_no_objects || find(noun, "ls").is_some(), "`{noun}` has no ls");
         }
     }

@@ -18,7 +18,7 @@ use axum::Router;
 use axum::http::{Method, header};
 use axum::routing::get;
 
-use self::route::Need::{Deploy, Logs, Nothing, Read, Secret};
+use self::route::Permission::{Deploy, Logs, Nothing, Read, Secret};
 use self::route::Route;
 use super::Server;
 

@@ -1,4 +1,4 @@
-//! All that the files of a commit or an upload can read: each other, and the variables given for them.
+//! All that the files of a commit or an upload can read: each other, and the given variables.
 //!
 //! The right to push is not the right to read the follower's key, token or environment, but a
 //! Compose file can name any path and any variable.

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::PREFIX;
 use super::call::KEY_BYTES_MAX;
-use super::route::{Need, Route, Shapes};
+use super::route::{Permission, Route, Shapes};
 use crate::ops::serve::problem::{Problem, Reason};
 
 const NAME_PATTERN: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
@@ -33,7 +33,7 @@ fn query_parameter((name, schema): (&String, &Value)) -> Value {
 
 fn header_parameters(route: &Route) -> Vec<Value> {
     let is_of_apps =
-        route.need == Need::Deploy && !route.path.contains("/configs") && route.id != "plan";
+        route.need == Permission::Deploy && !route.path.contains("/configs") && route.id != "plan";
     let revision = json!({
         "name": "If-Match", "in": "header",
         "description": "Fail with 412 unless the project is at this revision; \"0\" for a new one.",
@@ -58,11 +58,11 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
             json!({ "$ref": format!("#/components/responses/{status}") });
     }
     let right = match route.need {
-        Need::Nothing => "Any role may call it.",
-        Need::Read => "The role must be able to read the project.",
-        Need::Logs => "The role must be able to read the project's logs.",
-        Need::Deploy => "The role needs `deploy` in the project.",
-        Need::Secret => "The role needs `secret` in the project.",
+        Permission::Nothing => "Any role may call it.",
+        Permission::Read => "The role must be able to read the project.",
+        Permission::Logs => "The role must be able to read the project's logs.",
+        Permission::Deploy => "The role needs `deploy` in the project.",
+        Permission::Secret => "The role needs `secret` in the project.",
     };
     let mut operation = json!({
         "operationId": route.id, "summary": route.summary, "description": right,

@@ -32,7 +32,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The right that a route needs in its project. Nodes enforce it too, but request by request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Permission {
     /// It has no project, and the node leaves out what the key may not read.
     Nothing,
     Read,
@@ -41,7 +41,7 @@ pub(super) enum Need {
     Secret,
 }
 
-impl Need {
+impl Permission {
     fn right(self, project: &str) -> Option<Right<'_>> {
         Some(match self {
             Self::Nothing => return None,
@@ -127,7 +127,7 @@ pub(super) struct Shapes {
 pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: &'static str,
-    pub(super) need: Need,
+    pub(super) need: Permission,
     pub(super) id: &'static str,
     pub(super) summary: &'static str,
     pub(super) shapes: fn(&mut SchemaGenerator) -> Shapes,
@@ -143,7 +143,7 @@ impl Route {
     pub(super) fn new<Q: DeserializeOwned + JsonSchema, B: Body, A: Answer>(
         method: Method,
         path: &'static str,
-        need: Need,
+        need: Permission,
         (id, summary): (&'static str, &'static str),
         handler: impl AsyncFn(&Call, Q, B) -> Result<A> + Copy + Send + Sync + 'static,
     ) -> Self {

@@ -69,7 +69,8 @@ impl Body for Upload {
         if serde_json::from_str::<Value>(&text).is_ok_and(|it| it["files"].is_object()) {
             return Err(bad_request("send these files with `Content-Type: application/json`"));
         }
-        let is_object = |line: &str| line.trim_start_matches([' ', '"']).starts_with("apiVersion");
+        let is_object =
+            |line: &str| line.trim_start_matches([' ', '"', '\u{feff}']).starts_with("apiVersion");
         let name = match compose::is_foreign(&text) {
             true if text.lines().any(is_object) => "manifests.yaml",
             true => "compose.yaml",

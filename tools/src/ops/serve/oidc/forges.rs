@@ -21,7 +21,7 @@ pub(in crate::ops::serve) struct Forges {
 #[derive(Debug, PartialEq, Eq)]
 struct Job<'a> {
     repository: &'a str,
-    /// `None` for a tag, and for a pull request, whose author chooses the code or the branch's name.
+    /// `None` for a tag, and for a pull request, whose author chooses its code or its name.
     branch: Option<&'a str>,
     actor: &'a str,
 }
