@@ -24,6 +24,9 @@ const COLUMNS: &[Column<Status>] = &[
 ];
 
 fn settings(global: &Global, args: &Follow) -> Settings {
+    if args.token_file.is_some() && args.url.as_ref().is_some_and(|it| it.starts_with("http://")) {
+        eprintln!("warning: the token travels unencrypted to an http:// URL; use https:// or SSH");
+    }
     Settings {
         origin: Origin {
             url: args.url.clone().unwrap_or_default(),

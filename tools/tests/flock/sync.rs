@@ -129,7 +129,7 @@ fn drift_and_the_failures_of_git_are_named() {
     sh(&flock, "cd work; git tag -am tag v1; git push -q ../shop.git v1");
     let once = |more: &str| sync(&flock, &format!("{URL} --token-file token --once{more}"));
     expect(&once(" --project shop"), 1, &["default", "--project"]);
-    expect(&once(" --branch v1"), 0, &["default is in sync"]);
+    expect(&once(" --branch v1"), 0, &["default is in sync", "travels unencrypted"]);
     flock.ok(&["scale", "hello", "2"]);
     expect(&once(""), 1, &["has drifted", "replicas 2 → 1"]);
     assert!(flock.ok(&["sync", "ls"]).contains("drifted"));
@@ -145,6 +145,9 @@ fn drift_and_the_failures_of_git_are_named() {
     expect(&once(""), 1, &["hello is stopped"]);
     expect(&once(" --self-heal"), 0, &["deploying"]);
     assert!(flock.pods("n1", "hello").iter().any(|pod| pod["ready"] == true));
+
+    flock.ok(&["rm", "--namespace", "default", "--yes"]);
+    assert!(flock.ok(&["sync", "ls"]).contains("its apps were deleted"));
 
     expect(&once(" --branch next"), 1, &["no branch or tag next"]);
     expect(&once(" --username other"), 1, &["cannot fetch"]);

@@ -20,6 +20,7 @@ use crate::ops::release::revisions;
 use crate::ops::release::{Release, State};
 use crate::ops::specs::Change;
 use crate::ops::specs::foreign::ComposeOptions;
+use crate::ops::sync;
 use crate::ops::values::{self, versions};
 
 /// The objects that `quelea rm` deleted, each as `NAMESPACE/NAME`.
@@ -243,6 +244,9 @@ pub async fn remove(
         revisions::prune(context, namespace).await?;
     }
     sources::forget(context, &selection.apps, selection.namespace.as_deref()).await?;
+    if let Some(namespace) = &selection.namespace {
+        sync::status::note_deletion(context, namespace).await?;
+    }
     waited?;
     if let (Some(namespace), Some(timeout)) = (&selection.namespace, timeout) {
         gone(context, namespace, None, timeout.as_secs()).await?;

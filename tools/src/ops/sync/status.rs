@@ -136,6 +136,17 @@ impl Status {
     }
 }
 
+/// Says so at once, because no follower may be running that would find it out.
+pub(in crate::ops) async fn note_deletion(context: &Context, project: &str) -> Result<()> {
+    match Status::load(context, project).await? {
+        Some(status) if status.state == State::Synced => {
+            let problem = format!("its apps were deleted; see `quelea sync rm {project}`");
+            Status { state: State::Drifted, problem, ..status }.save(context).await
+        }
+        _ => Ok(()),
+    }
+}
+
 pub(super) fn key(project: &str) -> String {
     Key::Config(project, CONFIG).to_string()
 }
