@@ -274,6 +274,21 @@ impl Context {
         Ok(self.for_person(&Endpoint::Via { through, node: name.to_owned(), tls }))
     }
 
+    /// Returns the same node at its own address, if it answers there within 3 s.
+    ///
+    /// # Errors
+    /// The connected node does not answer.
+    pub async fn without_relay(&self, endpoint: Endpoint) -> Result<Endpoint> {
+        let Endpoint::Via { node, tls, .. } = endpoint.transport() else { return Ok(endpoint) };
+        let Nodes { nodes, .. } = self.endpoint.get(&routes::nodes()).await?;
+        let addr = nodes.iter().find(|it| it.name == *node).and_then(|it| it.api.parse().ok());
+        let Some(addr) = addr else { return Ok(endpoint) };
+        let direct = Endpoint::Https { addr, node: node.clone(), tls: tls.clone() };
+        let (path, time) = (routes::status(), std::time::Duration::from_secs(3));
+        let answer = tokio::time::timeout(time, direct.get::<client::types::Status>(&path)).await;
+        Ok(if matches!(answer, Ok(Ok(_))) { self.for_person(&direct) } else { endpoint })
+    }
+
     /// Returns the matching replicas on live nodes, sorted by name. During a rollout a slot can
     /// have two pods; the one that stays comes first. `pod` is `[NAMESPACE/]APP[.SLOT]`.
     ///

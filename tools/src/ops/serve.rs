@@ -35,11 +35,13 @@ pub use self::page::Interpreter;
 use self::setup::Setup;
 use self::team::Team;
 use super::context::{Context, Target};
+use super::pod::logs::Streams;
 
 struct Server {
     access: Access,
     interpret: Interpreter,
     limits: Limits,
+    streams: Arc<Streams>,
 }
 
 type ServerState = axum::extract::State<Arc<Server>>;
@@ -52,7 +54,8 @@ fn random_secret() -> Result<String> {
 }
 
 fn router(access: Access, interpret: Interpreter) -> Router {
-    let server = Arc::new(Server { access, interpret, limits: Limits::default() });
+    let (limits, streams) = Default::default();
+    let server = Arc::new(Server { access, interpret, limits, streams });
     let guard = middleware::from_fn_with_state(server.clone(), auth::authorize);
     let private = page::router().merge(api::router()).route_layer(guard);
     let all = private.merge(page::assets()).merge(api::documents()).merge(oidc::router());

@@ -29,6 +29,7 @@ pub(crate) async fn logs(context: &Context, args: &cli::Logs) -> Result<()> {
         grep: args.grep.clone(),
         timestamps: args.timestamps,
         previous: args.previous,
+        streams: None,
     };
     let mut out = std::io::stdout();
     // A partial line has no newline to flush it.

@@ -3,8 +3,11 @@
 //! With several logs, each line is prefixed with its source. Without `--follow`, lines are merged
 //! by time. With it, they are passed on as they arrive, and new replicas are followed too.
 
+mod streams;
+
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -18,6 +21,7 @@ use hyper::body::Incoming;
 use regex_lite::Regex;
 use tokio::sync::mpsc;
 
+pub use self::streams::Streams;
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
 use crate::text;
@@ -30,6 +34,8 @@ const SOURCES_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of lines queued for the caller.
 const QUEUE_MAX: usize = 64;
+/// The reader is told when logs have waited for room in [`Streams`] for this many polls.
+const QUIET_POLLS: u32 = 10;
 
 /// Which logs to read.
 #[derive(Clone, Debug, Default)]
@@ -50,6 +56,8 @@ pub struct Query {
     pub timestamps: bool,
     /// Read the logs of the pod that the replica replaced.
     pub previous: bool,
+    /// What this reader shares with others in its process.
+    pub streams: Option<Arc<Streams>>,
 }
 
 /// Receives each line, with its newline unless the program wrote none.
@@ -108,7 +116,7 @@ pub async fn logs(context: &Context, args: &Query, sink: &mut Sink<'_>) -> Resul
     }
     let mut sources = Vec::new();
     for pod in &pods {
-        match containers(context, pod, args.container.as_deref()).await {
+        match containers(context, pod, args).await {
             // One app that cannot start must not hide the logs of its project.
             Err(error) if !args.more.is_empty() => context.note(format!("{}: {error:#}", pod.name)),
             found => sources.extend(found?),
@@ -186,7 +194,7 @@ fn prefix(source: &Source, several: bool) -> String {
 
 /// Returns the output of a replica's containers: all of it, or the last `tail` lines of each.
 pub async fn output(context: &Context, pod: &Pod, tail: Option<usize>) -> Result<Vec<u8>> {
-    let sources = containers(context, pod, None).await?;
+    let sources = containers(context, pod, &Query::default()).await?;
     let several = sources.len() > 1;
     let mut text = Vec::new();
     for source in sources {
@@ -210,9 +218,12 @@ pub async fn last_lines(context: &Context, pod: &Pod, lines: usize) -> Result<St
 }
 
 /// Returns a replica's logs: that of the named container, or all.
-async fn containers(context: &Context, pod: &Pod, only: Option<&str>) -> Result<Vec<Source>> {
-    let endpoint = context.reach(&pod.node).await?;
-    let names: Vec<String> = match only {
+async fn containers(context: &Context, pod: &Pod, args: &Query) -> Result<Vec<Source>> {
+    let endpoint = match &args.streams {
+        Some(streams) => streams.reach(context, &pod.node).await?,
+        None => context.reach(&pod.node).await?,
+    };
+    let names: Vec<String> = match args.container.as_deref() {
         Some(name) => vec![name.to_owned()],
         // The pod is gone, but its logs are retained.
         None if pod.over || pod.state == "failed" => {
@@ -343,9 +354,13 @@ async fn follow(
     poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // The number of open streams; a running replica's stream does not end.
     let mut open_streams = 0_usize;
+    let (mut waiting, mut polls_waited) = (Vec::new(), 0);
     loop {
         for source in start.drain(..) {
-            if !seen.insert((source.pod.claim.clone(), source.container.clone())) {
+            let permit = args.streams.as_ref().map(|streams| streams.admit(&source.endpoint));
+            seen.insert(source.pod.claim.clone());
+            if matches!(permit, Some(None)) {
+                waiting.push(source);
                 continue;
             }
             let prefix = prefix(&source, !one);
@@ -354,7 +369,7 @@ async fn follow(
             let mut log = match opened {
                 Ok(log) => Lines { grep: args.grep.clone(), ..log },
                 // The pod may have terminated since it was listed.
-                Err(error) if seen.len() > 1 || !args.more.is_empty() => {
+                Err(error) if seen.len() > 1 || open_streams > 0 || !args.more.is_empty() => {
                     context.note(format!("{}: {error:#}", source.pod.name));
                     continue;
                 }
@@ -363,6 +378,7 @@ async fn follow(
             open_streams += 1;
             let sender = sender.clone();
             tokio::spawn(async move {
+                let _permit = permit;
                 loop {
                     let line = match log.next().await {
                         Ok(Some(line)) => {
@@ -389,11 +405,15 @@ async fn follow(
                 None => return Ok(()),
             },
             _ = poll.tick(), if !one => {
+                polls_waited = if waiting.is_empty() { 0 } else { polls_waited + 1 };
+                if polls_waited == QUIET_POLLS {
+                    sink(b"quelea: too many logs are followed; some wait until others end\n".into())?;
+                }
+                start.append(&mut waiting);
                 for pod in find_pods(context, args).await? {
-                    let known = seen.iter().any(|(claim, _)| *claim == pod.claim);
                     // A pod has a log only once it has started.
-                    if !known && pod.started_ms > 0 {
-                        let found = containers(context, &pod, args.container.as_deref()).await;
+                    if !seen.contains(&pod.claim) && pod.started_ms > 0 {
+                        let found = containers(context, &pod, args).await;
                         start.extend(found.unwrap_or_default());
                     }
                 }

@@ -78,15 +78,16 @@ impl Connection {
             Err(_) => return nodes::connect(&self.target, learned).await,
             Ok(found) => found,
         };
+        if context.is_root() && self.is_role {
+            // A node relays few connections, so its own address comes first.
+            context.endpoint = context.way_to("", &own.name)?;
+            context.endpoint = context.without_relay(context.endpoint.clone()).await?;
+        } else if self.target.flock.is_some() {
+            context.drop_root().await?;
+        }
         if matches!(context.endpoint, Endpoint::Https { .. }) && self.is_role {
             state.nodes.truncate(state.configured);
             state.nodes.extend(addresses(&context).await?);
-        }
-        if context.is_root() && self.is_role {
-            context.endpoint = context.way_to("", &own.name)?;
-            status(&context).await?;
-        } else if self.target.flock.is_some() {
-            context.drop_root().await?;
         }
         if self.is_role {
             let role = context.operator()?;

@@ -170,7 +170,9 @@ impl Call {
     /// Takes the notes of the operations so far.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = self.notes.0.lock().unwrap_or_else(PoisonError::into_inner);
-        notes.drain(..).map(|note| self.plain(&note)).collect()
+        // That advice is for a terminal.
+        let notes = notes.drain(..).filter(|note| !note.contains("after Ctrl-C"));
+        notes.map(|note| self.plain(&note)).collect()
     }
 
     /// Sends the head of a text, unless that is done, and returns the way to its body.

@@ -132,6 +132,7 @@ async fn query(call: &Call, of: &LogQuery) -> Result<logs::Query> {
         tail: of.tail.or(of.since_ms.is_none().then_some(TAIL_DEFAULT)).map(|it| it as usize),
         since: of.since_ms.map(crate::text::time),
         timestamps: of.timestamps,
+        streams: Some(call.server.streams.clone()),
         ..logs::Query::default()
     })
 }
