@@ -128,6 +128,46 @@ fn a_release_ends_without_its_service_and_a_failure_is_reported() {
 }
 
 #[test]
+fn a_change_has_its_own_result_whatever_other_changes_do() {
+    let flock = Flock::up("serve-replaced", 1);
+    role(&flock, "shop", "--verb deploy --namespace shop");
+    let ci = token(&flock, "ci", "shop");
+    let test = || {
+        let service = Service::start(&flock);
+        let api = service.client(&ci);
+        let never = "    healthcheck: { test: [CMD, /absent], interval: 1s, retries: 1000 }\n";
+        api.send("POST shop/deploy?wait=120", &[], &compose(1, "")).expect(200);
+        for (revision, other) in
+            (2..).zip(["rollback shop/web", "scale shop/web 0", "stop shop/web"])
+        {
+            let (key, text) = (format!("Idempotency-Key: {revision}"), compose(revision, never));
+            api.send("POST shop/deploy", &[&key], &text).expect(202);
+            flock.line(other);
+            api.send("POST shop/deploy?wait=120", &[&key], &text).expect(409);
+            let status = api.get(&format!("shop/revisions/{revision}?wait=120"));
+            assert_ne!(status.expect(200)["state"], "succeeded", "{other}");
+        }
+        let scale = || {
+            let key = ["Idempotency-Key: scale"];
+            api.send("POST shop/apps/far/scale", &key, r#"{"replicas": 2}"#).status
+        };
+        let far = "app = 'far'\nreplicas = 0\n[[container]]\nname = 'c'\nimage = 'hello'\n";
+        let far = format!("{far}[placement]\nrequire = ['disk == none']\n");
+        api.send("POST shop/deploy?wait=120", &[], &far).expect(200);
+        assert_eq!(scale(), 202);
+        flock.line("scale shop/far 0");
+        eventually("the scale is replaced", || scale() == 409);
+
+        let spec = |head| format!("{head}\n[[container]]\nname = 'c'\nimage = 'hello'\n");
+        let job = spec("app = 'job'\nkind = 'job'\nretries = 0") + "args = ['--crash']";
+        api.send("POST shop/deploy?wait=120", &[], &job).expect(409);
+        let other = spec("app = 'other'\nupdate = { watch = '200ms' }");
+        api.send("POST shop/deploy?wait=120", &[], &other).expect(200);
+    };
+    flock.on_link(test).unwrap();
+}
+
+#[test]
 fn an_upload_takes_each_format_and_reads_nothing_of_the_server() {
     let flock = Flock::up("serve-upload", 1);
     role(&flock, "all", "--verb deploy,secret");

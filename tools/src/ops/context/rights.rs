@@ -15,17 +15,30 @@ impl Context {
         matches!(self.endpoint.transport(), Endpoint::Unix(_))
     }
 
-    /// Has a limited key prove itself also on root's socket, which would show it everything.
+    /// Has a limited or revoked key prove itself also on root's socket, which would show it everything.
     ///
     /// # Errors
     /// The node does not answer, or the key has no certificate.
     pub async fn drop_root(&mut self) -> Result<()> {
         // A node that does not answer is reported by the command.
-        if self.is_root() && matches!(self.limits().await, Ok(Some(_))) {
+        if self.is_root() && (matches!(self.limits().await, Ok(Some(_))) || self.is_void().await) {
             let own: client::types::Status = self.endpoint.get(&client::routes::status()).await?;
             self.endpoint = self.way_to("", &own.name)?;
         }
         Ok(())
+    }
+
+    /// Whether the flock has had this operator, and no longer takes their key. With `ca.key`,
+    /// root can mend that.
+    async fn is_void(&self) -> bool {
+        let Ok(operator) = self.operator() else { return false };
+        if self.bundle().is_ok_and(|bundle| bundle.authority().is_ok()) {
+            return false;
+        }
+        let key = Key::OperatorKey(operator.name()).to_string();
+        let is_other = |key: KeyRecord| key.public != operator.public_key();
+        self.fetch(&key).await.is_ok_and(|(all, _)| all.iter().any(|record| *record.key == key))
+            && self.trust().await.is_ok_and(|it| it.operator(operator.name()).is_none_or(is_other))
     }
 
     /// The operator's name and grants; `None` if they have all rights, or no key that is known.
@@ -38,7 +51,7 @@ impl Context {
     }
 
     /// The operator's name and key record as the node has it; `None` if it has none.
-    async fn own_key(&self) -> Result<Option<(String, KeyRecord)>> {
+    pub(in crate::ops) async fn own_key(&self) -> Result<Option<(String, KeyRecord)>> {
         let Ok(operator) = self.operator() else { return Ok(None) };
         let key = Key::OperatorKey(operator.name()).to_string();
         let record = self.fetch(&key).await?.0.into_iter().find(|record| *record.key == key);

@@ -57,7 +57,7 @@ impl Connection {
         let mut state = self.state.lock().await;
         let (result, checked) = match state.last.take() {
             Some((result, checked)) if checked.elapsed() < CHECK_INTERVAL => (result, checked),
-            Some((Ok(context), _)) if status(&context).await.is_ok() => {
+            Some((Ok(context), _)) if self.check(&context).await.is_ok() => {
                 (Ok(context), Instant::now())
             }
             _ => (self.connect(&mut state).await.map_err(unavailable), Instant::now()),
@@ -75,7 +75,10 @@ impl Connection {
         };
         let (mut context, own) = match first.await {
             Err(error) if learned.is_empty() => return Err(error),
-            Err(_) => return nodes::connect(&self.target, learned).await,
+            Err(_) => {
+                let context = nodes::connect(&self.target, learned).await?;
+                return self.check(&context).await.map(|()| context);
+            }
             Ok(found) => found,
         };
         if context.is_root() && self.is_role {
@@ -89,12 +92,14 @@ impl Connection {
             state.nodes.truncate(state.configured);
             state.nodes.extend(addresses(&context).await?);
         }
-        if self.is_role {
-            let role = context.operator()?;
-            let key = context.trust().await?.operator(role.name());
-            key.iter().try_for_each(|key| check_is_limited(role.name(), key))?;
-        }
-        Ok(context)
+        self.check(&context).await.map(|()| context)
+    }
+
+    /// The node answers, and a role has not become an administrator.
+    async fn check(&self, context: &Context) -> Result<()> {
+        let key = in_time(context, context.own_key()).await?.filter(|_| self.is_role);
+        status(context).await?;
+        key.map_or(Ok(()), |(role, key)| check_is_limited(&role, &key))
     }
 }
 
@@ -114,8 +119,12 @@ pub(super) async fn addresses(context: &Context) -> Result<Vec<String>> {
 }
 
 async fn status(context: &Context) -> Result<Status> {
-    let answer = timeout(ANSWER_TIMEOUT, context.endpoint.get(&routes::status())).await;
-    Ok(answer.with_context(|| format!("{} does not answer", context.endpoint))??)
+    in_time(context, async { Ok(context.endpoint.get(&routes::status()).await?) }).await
+}
+
+async fn in_time<T>(context: &Context, request: impl Future<Output = Result<T>>) -> Result<T> {
+    let answer = timeout(ANSWER_TIMEOUT, request).await;
+    answer.with_context(|| format!("{} does not answer", context.endpoint))?
 }
 
 /// Only a node's refusal of the key is more than a flock that cannot be reached.

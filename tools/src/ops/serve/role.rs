@@ -71,7 +71,9 @@ impl Role {
             let problem = Problem::from(error);
             self.connection.report(&format!("role {}: {problem}", self.key.name()));
             match problem.code {
-                Reason::Forbidden => unauthorized("the key of this role has expired or is revoked"),
+                Reason::Forbidden => unauthorized(
+                    "the key of this role has expired, is revoked, or is an administrator's",
+                ),
                 _ => Problem::new(Reason::Unavailable, "no node answers; see the service's log"),
             }
         });

@@ -77,6 +77,7 @@ impl Token {
         let keys = ring.operator(&self.role).zip(ring.operator(&record.writer));
         keys.is_some_and(|(role, issuer)| {
             identity::hex::encode(&role.public) == self.role_key
+                && !role.is_admin()
                 && *record.key == key(&role, &self.name)
                 && !issuer.has_expired(setup::host::wall_ms())
                 && lacking(&issuer, &role).is_none()
@@ -196,6 +197,9 @@ pub async fn remove(context: &Context, name: &str) -> Result<()> {
     own.retain(|(other, _)| other == name);
     if own.is_empty() {
         return Err(missing(format!("no token {name} in this flock; see `quelea serve token ls`")));
+    }
+    if own.len() > 1 {
+        context.note(format!("{} tokens have that name, and all are revoked", own.len()));
     }
     for (_, record) in own {
         values::delete(context, &record).await?;

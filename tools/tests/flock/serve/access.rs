@@ -147,15 +147,18 @@ fn a_token_ends_with_its_issuer_and_a_stream_with_its_token() {
     flock.line(&format!("flock operator add ann --verb deploy --namespace shop --out {ann}"));
     flock.refuses(&format!("--flock {ann} serve token add wider --role shop"), "which you lack");
     let by_ann = flock.line(&format!("--flock {ann} serve token add screen --role viewer"));
+    role(&flock, "later", "--verb deploy");
+    let later = token(&flock, "later", "later");
     let (own, kept) = (token(&flock, "own", "shop"), token(&flock, "kept", "shop"));
     let test = || {
         let service = Service::start(&flock);
         let status = |token: &str| service.client(token.trim()).get("shop").status;
-        assert_eq!((status(&by_ann), status(&own)), (200, 200));
+        assert_eq!((status(&by_ann), status(&own), status(&later)), (200, 200, 200));
         service.client(&own).send("DELETE shop/configs/quelea-token-kept", &[], "").expect(422);
         // It signs her records again, and so the config of her token.
         flock.line("flock operator rm ann");
         eventually("her token has ended", || status(&by_ann) == 401);
+        flock.refuses(&format!("--flock {ann} ps"), "ann");
 
         std::thread::scope(|scope| {
             let follower = scope.spawn(|| service.client(&own).get("shop/logs?follow=3600"));
@@ -165,6 +168,8 @@ fn a_token_ends_with_its_issuer_and_a_stream_with_its_token() {
             assert!(text.contains("the token is unknown or revoked"), "{text}");
         });
         assert_eq!(status(&kept), 200);
+        flock.line("flock operator grant later --admin");
+        eventually("an administrator is no role", || status(&later) == 401);
         // Root's socket would still answer.
         flock.line("flock operator rm shop");
         eventually("the role has ended", || matches!(status(&kept), 401 | 403));

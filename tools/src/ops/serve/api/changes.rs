@@ -154,8 +154,8 @@ async fn change(
     let first = async {
         check_revision(call).await?;
         let after = status::last_release(call).await?;
-        let mut subject =
-            Subject { after, app: call.name("app").map(str::to_owned), revision: None };
+        let app = call.name("app").map(str::to_owned);
+        let mut subject = Subject { after, app, ..Subject::default() };
         match submit().await {
             // The release has begun, and the flock goes on with it.
             Err(error) if Code::of(&error) == Code::Undecided => {
@@ -168,6 +168,7 @@ async fn change(
                     return Err(Problem::new(Reason::ReleaseFailed, message).into());
                 }
                 subject.revision = revision;
+                subject.generations.extend(outcomes.into_iter().map(|it| (it.app, it.generation)));
             }
         }
         Ok(subject)

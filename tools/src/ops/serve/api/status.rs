@@ -19,10 +19,12 @@ use serde_json::{Value, json};
 pub(super) use self::verdict::{AppStatus, State};
 use super::call::Call;
 use super::route::Answer;
+use crate::ops::app::history;
 use crate::ops::app::stack::{self, Member};
-use crate::ops::context::Context;
+use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::{Code, missing};
 use crate::ops::project::Project;
+use crate::ops::project::history::Revision;
 use crate::ops::release::revisions::{Progress, Revisions};
 use crate::ops::serve::problem::{Problem, bad_request};
 
@@ -58,7 +60,11 @@ pub(super) struct Subject {
     pub(super) app: Option<String>,
     /// Releases up to this id had been made before, and their failures do not count.
     pub(super) after: u64,
+    /// The apps of a change, each with the generation that it has submitted, or else 0.
+    pub(super) generations: Generations,
 }
+
+pub(super) type Generations = std::collections::BTreeMap<String, u64>;
 
 /// The state of a project, or of a change to it.
 #[derive(Serialize, JsonSchema)]
@@ -105,14 +111,42 @@ pub(super) async fn current_revision(call: &Call) -> Result<u64> {
 }
 
 /// What the history says about a revision. Unlike the apps' state, that outlasts later changes.
-async fn recorded(context: &Context, project: &str, number: u64) -> Result<(State, String)> {
+async fn recorded(context: &Context, project: &str, number: u64) -> Result<Revision> {
     let project = Project::find(context, &format!("{project}/")).await?;
     let history = project.ok_or_else(|| missing("no such project"))?.history(context).await?;
     let found = history.into_iter().find(|it| it.revision == number);
-    let found = found.ok_or_else(|| missing(format!("revision {number} is no longer known")))?;
-    let mut faults = found.apps.iter().filter(|(_, version)| !version.fault.is_empty());
-    let fault = faults.next().map(|(app, version)| format!("{app}: {}", version.fault));
-    Ok((State::of_history(&found.ended), fault.unwrap_or_default()))
+    found.ok_or_else(|| missing(format!("revision {number} is no longer known")))
+}
+
+/// Apps that look well may run what somebody has asked for since: a rollback, a stop, fewer
+/// replicas. Returns the state of the change then, unless its version had served before.
+async fn unless_served(
+    context: &Context,
+    member: &Member,
+    generation: u64,
+    revision: Option<u64>,
+) -> Result<Option<(State, String)>> {
+    let (now, name) =
+        (&member.submission, (&*member.submission.namespace, &*member.submission.app));
+    if now.generation < generation {
+        return Ok(Some((State::Progressing, format!("{}: the node lacks its spec", now.app))));
+    }
+    // A scale or a restart has taken the revision over, and proved it.
+    let has_pods = !now.stopped && member.spec.as_ref().is_some_and(|it| it.replicas > 0);
+    let goes_on = revision == Some(now.revision) && now.origin == 0 && has_pods;
+    if generation == 0 || now.generation == generation || goes_on {
+        return Ok(None);
+    }
+    let versions = history::versions_of_all(context, name.0, name.1).await?;
+    let lines = history::describe(context, name, &versions).await?;
+    let own = lines.iter().rfind(|line| line.generation == generation);
+    Ok(match own.map_or("", |line| &line.ended) {
+        "served" | "completed" | "scheduled" | "stopped" => None,
+        ended => {
+            let reason = format!("{}: generation {} has followed", now.app, now.generation);
+            Some((State::of_history(ended), reason))
+        }
+    })
 }
 
 async fn read(context: &Context, project: &str, subject: &Subject) -> Result<Status> {
@@ -133,10 +167,15 @@ async fn read(context: &Context, project: &str, subject: &Subject) -> Result<Sta
     }
     let entry = subject.revision.and_then(|number| revisions.entries.get(&number));
     members.retain(|Member { submission, spec, .. }| {
-        let is_of = |files: &compact::BTreeSet<String>| files.contains(&submission.project);
+        let is_of = |files: &compact::BTreeSet<String>| {
+            submission.has_project() && files.contains(&submission.project)
+        };
         match (&subject.app, subject.revision) {
             (Some(app), _) => submission.app == *app,
             _ if spec.as_ref().is_some_and(|spec| spec.runs_as().is_some()) => false,
+            _ if !subject.generations.is_empty() => {
+                subject.generations.contains_key(&submission.app)
+            }
             (_, None) => true,
             _ => submission.revision == revision || entry.is_some_and(|it| is_of(&it.projects)),
         }
@@ -153,14 +192,27 @@ async fn read(context: &Context, project: &str, subject: &Subject) -> Result<Sta
     if entry.is_some_and(|it| it.progress == Progress::Begun) && release.is_none() {
         (state, reason) = (State::Progressing, "its command has not taken all steps".into());
     }
+    let mut generations = subject.generations.clone();
     if subject.revision.is_some() && (revision < current || state == State::Succeeded) {
-        (state, reason) = match recorded(context, project, revision).await? {
-            (State::Superseded, _) if revision == current => (state, reason),
-            (State::Superseded, _) => {
-                (State::Superseded, format!("revision {current} has followed"))
+        let Revision { ended, apps, .. } = recorded(context, project, revision).await?;
+        let mut faults = apps.iter().filter(|(_, version)| !version.fault.is_empty());
+        let fault = faults.next().map(|(app, version)| format!("{app}: {}", version.fault));
+        match State::of_history(&ended) {
+            State::Superseded if revision == current => {}
+            State::Superseded => {
+                (state, reason) = (State::Superseded, format!("revision {current} has followed"));
             }
-            recorded => recorded,
-        };
+            recorded => (state, reason) = (recorded, fault.unwrap_or_default()),
+        }
+        let made = apps.iter().map(|(app, it)| (split_namespace(app).1.to_owned(), it.generation));
+        generations.extend(made);
+    }
+    for member in members.iter().filter(|it| it.has_pods() && revision == current) {
+        let generation = generations.get(&member.submission.app).copied().unwrap_or(0);
+        if state == State::Succeeded {
+            let other = unless_served(context, member, generation, subject.revision).await?;
+            (state, reason) = other.unwrap_or((state, reason));
+        }
     }
     Ok(Status { project: project.into(), revision, state, reason, apps, notes: Vec::new() })
 }
