@@ -152,7 +152,7 @@ fn a_change_has_its_own_result_whatever_other_changes_do() {
             api.send("POST shop/apps/far/scale", &key, r#"{"replicas": 2}"#).status
         };
         let far = "app = 'far'\nreplicas = 0\n[[container]]\nname = 'c'\nimage = 'hello'\n";
-        let far = format!("{far}[placement]\nrequire = ['disk == none']\n");
+        let far = format!("{far}[place]\nrequire = ['disk == none']\n");
         api.send("POST shop/deploy?wait=120", &[], &far).expect(200);
         assert_eq!(scale(), 202);
         flock.line("scale shop/far 0");

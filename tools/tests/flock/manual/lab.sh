@@ -97,6 +97,9 @@ service_as_unit() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:10.0.0.11 \
         -keyout "$dir/key.pem" -out "$dir/certificate.pem"
     printf 'certificate = "certificate.pem"\nkey = "key.pem"\n' >"$dir/serve.toml"
+    ssh root@10.0.0.11 'install /dev/stdin /usr/local/bin/quelea' <"$(type -P quelea)"
+    # A unit's credentials need this. systemd does it at boot, but not in a container.
+    ssh root@10.0.0.11 mount --make-shared /run
     tar -C "$HOME" -c team | ssh root@10.0.0.11 'tar -x && quelea --flock team/shop serve install team && rm -r team'
     TOKEN=$(quelea serve token add ci --role shop)
     export TOKEN URL=https://10.0.0.11:7443 SSL_CERT_FILE=$dir/certificate.pem CURL_CA_BUNDLE=$dir/certificate.pem
