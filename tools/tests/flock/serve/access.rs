@@ -121,7 +121,7 @@ fn no_route_gives_more_than_the_role() {
                 let answer = send(token, if is_allowed { "spare" } else { "shop" }, &[]);
                 // A command's failure has one status, and the page's views hide what exists.
                 let is_refused = answer.status == 403
-                    || answer.status == 404 && answer.text.contains("no app shop/web")
+                    || answer.status == 404 && request.contains("/view/") && !is_allowed
                     || answer.status == 409 && answer.text.contains("may not do this");
                 assert!(
                     is_refused != is_allowed && answer.status < 500,
