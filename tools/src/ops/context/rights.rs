@@ -15,7 +15,7 @@ impl Context {
         matches!(self.endpoint.transport(), Endpoint::Unix(_))
     }
 
-    /// Has a limited or revoked key prove itself also on root's socket, which would show it everything.
+    /// Has a limited or revoked key prove itself also on root's socket, which would show it all.
     ///
     /// # Errors
     /// The node does not answer, or the key has no certificate.
