@@ -78,7 +78,7 @@ fn operators_come_go_and_do_what_they_are_granted() {
     });
     assert_eq!(ask(Method::GET, "/v1/status").unwrap_err().0, 403);
     let gone = flock.say(&["--flock", ci, "stop", "ci/hello"]);
-    assert!(gone.err.contains("ci is not an operator"), "{}", gone.err);
+    assert!(gone.err.contains("operator ci was revoked"), "{}", gone.err);
     let me = flock.say(&["operator", "rm", "dev"]);
     assert!(me.err.contains("cannot remove yourself (dev)"), "{}", me.err);
 }
