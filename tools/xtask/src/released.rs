@@ -27,22 +27,24 @@ pub(crate) fn start_early() {
     *EARLY.lock().unwrap_or_else(PoisonError::into_inner) = start(LONGEST).ok();
 }
 
-/// Runs all scripts side by side: each has its own namespaces.
+/// Runs the scripts of one kind side by side: each has its own namespaces. Both kinds at once would
+/// keep two cores so busy that the scripts' fixed timeouts could run out.
 pub(crate) fn stage(run: &mut Run) -> Result<()> {
     let mut early = EARLY.lock().unwrap_or_else(PoisonError::into_inner).take();
-    let mut scripts = Vec::new();
-    for release in releases()? {
-        for file in ["program.sh", "open.sh"] {
+    for file in ["program.sh", "open.sh"] {
+        let mut scripts = Vec::new();
+        for release in releases()? {
             let name = format!("{}/{file}", release.file_name().unwrap_or_default().display());
             if run.wants(&name) {
                 let script = early.take_if(|_| name == LONGEST).map_or_else(|| start(&name), Ok)?;
                 scripts.push((name, script));
             }
         }
+        for (name, script) in scripts {
+            run.record(&name, script.join().unwrap_or_else(|panic| resume_unwind(panic)))?;
+        }
     }
-    scripts.into_iter().try_for_each(|(name, script)| {
-        run.record(&name, script.join().unwrap_or_else(|panic| resume_unwind(panic)))
-    })
+    Ok(())
 }
 
 /// Upgrades a running flock from the latest release, which it builds, and takes it back.
