@@ -173,7 +173,7 @@ const tests = {
       [403, link, '/command', { words, origin }], [403, readOnly, '/command', { words }],
       [403, link, '/command', { words: ['secret', 'get', 'shop/key'] }],
       [403, readOnly, '/view/logs?name=shop/worker'], [403, readOnly, '/view/spec?name=shop/worker'],
-      [502, link, '/view/why?name=../../x'],
+      [422, link, '/view/why?name=../../x'],
     ]) {
       assert.equal(await status(...call), expected, JSON.stringify(call));
     }
