@@ -36,6 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const QUEUE_MAX: usize = 64;
 /// The reader is told when logs have waited for room in [`Streams`] for this many polls.
 const QUIET_POLLS: u32 = 10;
+const TOO_MANY: &str = "quelea: the logs of some containers are delayed, because the service has \
+                        reached its limit of log streams; close other streams, or follow one app\n";
 
 /// Which logs to read.
 #[derive(Clone, Debug, Default)]
@@ -407,7 +409,7 @@ async fn follow(
             _ = poll.tick(), if !one => {
                 polls_waited = if waiting.is_empty() { 0 } else { polls_waited + 1 };
                 if polls_waited == QUIET_POLLS {
-                    sink(b"quelea: too many logs are followed; some wait until others end\n".into())?;
+                    sink(TOO_MANY.into())?;
                 }
                 start.append(&mut waiting);
                 for pod in find_pods(context, args).await? {

@@ -71,9 +71,11 @@ impl Role {
             let problem = Problem::from(error);
             self.connection.report(&format!("role {}: {problem}", self.key.name()));
             match problem.code {
-                Reason::Forbidden => unauthorized(
-                    "the key of this role has expired, is revoked, or is an administrator's",
-                ),
+                Reason::Forbidden => unauthorized(format!(
+                    "the key of role {} has expired, is revoked, or is an administrator's; see \
+                     `quelea flock operator ls`",
+                    self.key.name()
+                )),
                 _ => Problem::new(Reason::Unavailable, "no node answers; see the service's log"),
             }
         });

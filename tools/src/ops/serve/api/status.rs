@@ -129,7 +129,7 @@ async fn unless_served(
     let (now, name) =
         (&member.submission, (&*member.submission.namespace, &*member.submission.app));
     if now.generation < generation {
-        return Ok(Some((State::Progressing, format!("{}: the node lacks its spec", now.app))));
+        return Ok(Some((State::Progressing, format!("{}: waiting for the new spec", now.app))));
     }
     // A scale or a restart has taken the revision over, and proved it.
     let has_pods = !now.stopped && member.spec.as_ref().is_some_and(|it| it.replicas > 0);
