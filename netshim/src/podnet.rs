@@ -279,8 +279,15 @@ pub fn update_host(config: &HostConfig) -> Result<(), Error> {
 /// Restores the settings that another program has removed from `mesh0`, and lists them. Returns
 /// `None` if `mesh0` itself is gone.
 fn repair_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
+    // A change in the middle of a pass can make it fail. The next pass sees that change.
+    repair_host_once(config).or_else(|_| repair_host_once(config))
+}
+
+fn repair_host_once(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
     let Ok(mesh0) = sys::interface_index(HOST_INTERFACE) else { return Ok(None) };
     let mut netlink = open_netlink()?;
+    // A link that goes down loses its IPv6 address. In this order, the report names the cause.
+    let (wanted, present) = (config.addresses(), addresses(&mut netlink, mesh0)?);
     let (up, mtu) = netlink.link(mesh0).map_err(|errno| Error::Netlink {
         op: "read the state of interface",
         object: HOST_INTERFACE.into(),
@@ -299,7 +306,6 @@ fn repair_host(config: &HostConfig) -> Result<Option<Vec<String>>, Error> {
     if crate::nft::forward_from_pods()? {
         missing.push("IP forwarding was off (net.ipv4.ip_forward was set to 0)".into());
     }
-    let (wanted, present) = (config.addresses(), addresses(&mut netlink, mesh0)?);
     let lacks = wanted.iter().filter(|(addr, _, _)| !present.iter().any(|(had, _)| had == addr));
     missing.extend(
         lacks.map(|(addr, _, _)| format!("{HOST_INTERFACE} was missing its address {addr}")),
