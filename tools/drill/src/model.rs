@@ -115,7 +115,7 @@ impl Model {
 
     pub fn commit(&mut self, turns: &[Turn], now: View) {
         self.data.commit(&now);
-        self.backups.commit(turns, &self.view);
+        self.backups.commit(turns, &self.view, &now);
         self.releases.commit(turns, &self.view, &now);
         self.view = now;
     }

@@ -54,10 +54,17 @@ impl Vault {
         }
     }
 
-    pub(super) fn commit(&mut self, turns: &[Turn], before: &View) {
+    pub(super) fn commit(&mut self, turns: &[Turn], before: &View, now: &View) {
         for turn in turns.iter().filter(|turn| turn.may_have_acted()) {
             if let Action::Volume(name, VolumeVerb::Restore(_) | VolumeVerb::Import { .. }) =
                 &turn.action
+            {
+                self.saved.remove(name);
+            }
+            // An operator who names a source decides which data counts from then on.
+            if let Action::Volume(name, VolumeVerb::RestoreSource(_)) = &turn.action
+                && let Some((saved, volume)) = self.saved.get(name).zip(now.volumes.get(name))
+                && missing(saved, &volume.writes) > 0
             {
                 self.saved.remove(name);
             }

@@ -209,3 +209,17 @@ fn an_outage_needs_a_cause_an_alert_and_advice_that_helps() {
     assert_eq!(judge(&model, &turn, &view), "5 useless-advice");
     assert_eq!(judge(&model, &turn, &healthy), "ok");
 }
+
+#[test]
+fn the_latest_source_has_what_was_backed_up_unless_the_operator_has_chosen_other_data() {
+    let restore = |verb| Turn::new(Action::Volume("data".into(), verb), End::Success);
+    let whole = view_of(&Project::first());
+    let mut other = whole.clone();
+    other.volumes.get_mut("data").unwrap().writes = [(9, 1)].into();
+    for (chosen, verdict) in [(&whole, "1 restore-loses-writes"), (&other, "ok")] {
+        let mut vault = backups::Vault::default();
+        vault.commit(&[Turn::new(Action::Backup("now".into()), End::Success)], &whole, &whole);
+        vault.commit(&[restore(VolumeVerb::RestoreSource("4f1c".into()))], &whole, chosen);
+        assert_eq!(word(vault.check(&restore(VolumeVerb::RestoreLatest), &other)), verdict);
+    }
+}
