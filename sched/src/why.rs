@@ -490,7 +490,17 @@ impl Sched {
                 }
                 Reject::Lacks(at) => {
                     let demand = spec.demands().into_iter().nth(*at);
-                    advice = demand.map_or_else(String::new, |d| d.fix(Some(&spec.namespace)));
+                    let mut text =
+                        demand.map_or_else(String::new, |d| d.fix(Some(&spec.namespace)));
+                    // A setting helps only on a node that has the replica's volumes.
+                    if let Some(homes) = self.view.homes(spec, placement.slot) {
+                        let Some(home) = rejected[reject].iter().find(|it| homes.contains(*it))
+                        else {
+                            continue;
+                        };
+                        text = text.replace("node set NODE ", &format!("node set {home} "));
+                    }
+                    advice = text;
                 }
                 Reject::Disk => {
                     advice = "free disk space (`quelea volume ls` lists volumes, `quelea volume \

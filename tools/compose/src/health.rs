@@ -137,6 +137,16 @@ pub(crate) fn restart(cx: &mut Cx<'_>, service: &str, node: &Node, table: &mut T
     let is_bounded = note.as_ref().is_some_and(|note| note.contains(':'))
         || policy.is_some_and(|policy| policy.get("max_attempts").is_some());
     let note = note.as_deref().map(|note| note.split(':').next().unwrap_or_default());
+    if let Some(word) =
+        note.filter(|it| policy_of(it) == Restart::OnFailure && !["", "on-failure"].contains(it))
+    {
+        let at = node.get("restart").or(policy).map_or(&node.at, |node| &node.at);
+        let note = format!(
+            "{word:?} is no restart policy, and counts as on-failure; use no, always, \
+             on-failure or unless-stopped"
+        );
+        cx.notes.add(Weight::Differs, "restart", service, at, note);
+    }
     if is_bounded && !cx.is_job(service) {
         node.consume_at("deploy.restart_policy.max_attempts");
         let at = node.get("restart").or(policy).map_or(&node.at, |node| &node.at);

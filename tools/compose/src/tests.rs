@@ -450,6 +450,13 @@ fn a_change_of_meaning_needs_force() {
 }
 
 #[test]
+fn a_misspelt_restart_policy_gets_a_note() {
+    let notes = |word: &str| of(&format!("  a: {{ image: i, restart: '{word}' }}\n")).notes_text();
+    assert!(notes("allways").contains("\"allways\" is no restart policy"), "{}", notes("allways"));
+    assert_eq!(["", "no", "always", "on-failure", "unless-stopped"].map(notes).concat(), "");
+}
+
+#[test]
 fn notes_are_merged_and_sorted_by_weight() {
     let service = |name: &str| {
         format!(

@@ -162,7 +162,7 @@ pub struct RestoreBackup {
     /// Node that gets the files [default: the one that has the volume]
     #[arg(long, value_name = "NODE")]
     pub on: Option<String>,
-    /// Delete the present files of a volume on network storage, which cannot keep them as a copy
+    /// Replace the files of a network or replicated volume, even if no node has room to keep them
     #[arg(long, conflicts_with = "new_name")]
     pub overwrite: bool,
 }

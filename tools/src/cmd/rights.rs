@@ -261,8 +261,14 @@ pub(super) async fn check(context: &Context, command: &mut Command) -> Result<()
     }
     let namespaces = namespaces(context, &grants, command);
     for namespace in namespaces.iter().filter(|name| identity::name_is_valid(name)) {
-        let (namespace, require) =
-            (Some(namespace.as_str()), |right| grants.require(&operator, right));
+        let hint = context.namespace_hint(namespace).await?;
+        let namespace = Some(namespace.as_str());
+        let require = |right| {
+            grants.require(&operator, right).map_err(|missing| match &hint {
+                Some(hint) => anyhow::Error::new(missing).context(hint.clone()),
+                None => missing.into(),
+            })
+        };
         match need {
             Access::Verbs(verbs) => {
                 verbs.iter().try_for_each(|verb| require(Right::Verb(*verb, namespace)))?
@@ -271,7 +277,7 @@ pub(super) async fn check(context: &Context, command: &mut Command) -> Result<()
             _ if grants.reads(namespace) || shows_shared_volume(context, command).await? => {}
             // As in release 0.3, the list is empty.
             _ if matches!(command, Command::Ps { app: None, .. }) => {
-                require(Right::Read(namespace)).unwrap_or_else(|missing| context.note(missing))
+                require(Right::Read(namespace)).unwrap_or_else(|it| context.note(format!("{it:#}")))
             }
             _ => require(Right::Read(namespace))?,
         }

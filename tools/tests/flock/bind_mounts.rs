@@ -83,6 +83,18 @@ fn a_granted_directory_ties_its_writer_to_one_node() {
 }
 
 #[test]
+fn the_advice_for_a_grant_names_the_node_of_the_volume() {
+    let flock = Flock::up("home-grant", 2);
+    flock.line("volume create files --on n2");
+    let spec = "app = 'web'\nvolume = [{ name = 'files', kind = 'named' }, \
+                { name = 'host', kind = 'host', path = '/usr/share' }]\n\
+                [[container]]\nname = 'c'\nimage = 'hello'\nmounts = [\
+                { volume = 'files', path = '/data' }, { volume = 'host', path = '/host' }]\n";
+    flock.ok(&["run", &flock.file("web.toml", spec), "--detach"]);
+    eventually("it names n2", || flock.line("why web").contains("`quelea node set n2 grants."));
+}
+
+#[test]
 fn content_follows_the_revision_and_a_written_file_is_kept() {
     let flock = Flock::up("content", 1);
     flock.file("app.conf", "first\n");

@@ -170,6 +170,9 @@ fn a_refusal_names_the_missing_right_and_the_command_that_grants_it() {
         let said = say("ci", line);
         assert_eq!(said.code, 0, "{line}: {}", said.err);
     }
+    let bare = say("ci", "logs hello");
+    assert!(bare.code == 7 && bare.err.contains("add `-n ci`"), "{bare:?}");
+    assert!(!say("ci", "logs shop/hello").err.contains("`-n ci`"));
     let refusal = say("ann", "stop shop/hello").err;
     flock.ok(&Vec::from_iter(refusal.rsplit('`').nth(1).unwrap().split(' ').skip(1)));
     assert_eq!(say("ann", "stop shop/hello").code, 0);

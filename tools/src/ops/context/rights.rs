@@ -59,6 +59,20 @@ impl Context {
         Ok(record.map(|record| (operator.name().to_owned(), record)))
     }
 
+    /// The start of a refusal in `namespace`. An operator who has named none probably means one of
+    /// their own, and needs no more rights.
+    ///
+    /// # Errors
+    /// The node does not answer.
+    pub async fn namespace_hint(&self, namespace: &str) -> Result<Option<String>> {
+        if self.namespace.is_some() || namespace != "default" {
+            return Ok(None);
+        }
+        let own = self.own_key().await?.map(|(_, key)| key.namespaces).unwrap_or_default();
+        let first = own.first().filter(|_| own.iter().all(|it| it != namespace));
+        Ok(first.map(|it| format!("if you mean your namespace {it}, add `-n {it}`. In `default`")))
+    }
+
     /// Warns if the operator's key expires soon.
     ///
     /// # Errors

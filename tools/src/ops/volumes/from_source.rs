@@ -48,7 +48,7 @@ pub async fn restore(
         context.reach(node).await?;
     }
     let steps = choose(context, found, request, u64::MAX).await?;
-    let apps = users(context, &steps).await?;
+    let apps = users(context, &Vec::from_iter(steps.iter().map(|step| &step.to))).await?;
     let names = BTreeSet::from_iter(apps.iter().map(|it| format!("{}/{}", it.namespace, it.app)));
     let volume = steps.first().map(|step| step.to.to_string()).unwrap_or_default();
     let name = format!("the restore of {}", found.project.as_ref().unwrap_or(&volume));
@@ -61,6 +61,12 @@ pub async fn restore(
         Vec::from_iter(names.iter().map(String::as_str)).join(" ")
     );
     lease::hold(context, &Operation { name, advice, apps: names }, work).await
+}
+
+/// Returns the refusal that `--from latest` would get for its choice of sources.
+pub async fn check_latest(context: &Context, found: &Sources, request: Request) -> Result<()> {
+    let request = Request { id: None, overwrite: true, ..request };
+    choose(context, found, &request, u64::MAX).await.map(drop)
 }
 
 /// Stops the apps, takes the steps, and starts the apps again.
@@ -156,6 +162,19 @@ pub async fn stop_advice(context: &Context, app: &str) -> Option<String> {
     })
 }
 
+/// Retained data stops being a source when it is restored, so its restore cannot be repeated.
+async fn unfinished_advice(context: &Context, volume: &Owner) -> Option<String> {
+    let apps = users(context, &[volume]).await.ok()?;
+    let stopped = apps.iter().filter(|it| it.stopped_for_restore);
+    let names = Vec::from_iter(stopped.map(|it| format!("{}/{}", it.namespace, it.app))).join(" ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "\nan unfinished restore has stopped its apps. If that one had this source, the data \
+             is restored, and only the start is left: `quelea start {names}`"
+        )
+    })
+}
+
 /// Finds a source for each volume, or refuses.
 async fn choose<'a>(
     context: &Context,
@@ -204,8 +223,9 @@ async fn choose<'a>(
             } else {
                 "that is complete"
             });
+            let unfinished = unfinished_advice(context, &to).await.unwrap_or_default();
             return Err(missing(format!(
-                "{from} has no source {what}; see `quelea backup restore {from} --list`"
+                "{from} has no source {what}; see `quelea backup restore {from} --list`{unfinished}"
             )));
         };
         if let Some(newer) = all
@@ -245,22 +265,22 @@ async fn choose<'a>(
 }
 
 /// The apps that use the volumes, and are to run afterwards.
-async fn users(context: &Context, steps: &[Step<'_>]) -> Result<Vec<Submission>> {
-    let is_restored = |owner: Owner| steps.iter().any(|step| step.to == owner);
+async fn users(context: &Context, restored: &[&Owner]) -> Result<Vec<Submission>> {
+    let is_restored = |owner: Owner| restored.contains(&&owner);
     let volumes = named::list(context).await?;
     let guests =
         volumes.iter().filter(|it| is_restored(named::owner_of(it))).flat_map(|it| &it.apps);
     let namespaces = BTreeSet::from_iter(
-        steps.iter().map(|it| &*it.to.namespace).chain(guests.map(|it| &*it.namespace)),
+        restored.iter().map(|it| &*it.namespace).chain(guests.map(|it| &*it.namespace)),
     );
     let mut apps = Vec::new();
     for member in stack::members(context, namespaces).await? {
         let Submission { namespace, app, .. } = &member.submission;
         let now = Deployment::get(context, namespace, app).await?;
         let version = now.in_effect()?;
-        let has_replica = steps
+        let has_replica = restored
             .iter()
-            .any(|it| !it.to.is_named() && (&it.to.namespace, &it.to.app) == (namespace, app));
+            .any(|it| !it.is_named() && (&it.namespace, &it.app) == (namespace, app));
         let mounts =
             version.spec().is_ok_and(|it| it.named_volumes().any(|(own, _)| is_restored(own)));
         // A start would run a completed job again.

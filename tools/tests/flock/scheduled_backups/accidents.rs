@@ -297,9 +297,16 @@ fn a_repeated_restore_passes_over_the_backups_of_what_it_replaces() {
     assert!(notes.any(|line| line.unwrap().contains("accepted by")));
     drop(first);
     assert!(flock.ok(&["why", "shop/web"]).contains("a restore has stopped it"));
+    fails(&flock, "restore shop/files --from n1:7", "`quelea start shop/web`");
     backup_ok(&flock, "now");
     assert!(backup_ok(&flock, "restore shop/ --from latest").err.contains("is unfinished"));
     assert_eq!(exec(&flock, "shop/web.0", "cat /files/table"), "good\n");
+
+    let advice = || backup_ok(&flock, "restore shop/ --list").err;
+    assert!(advice().contains("--from latest"));
+    backup_ok(&flock, "disable");
+    flock.line("volume create shop/new");
+    assert!(advice().contains("shop/new has no source") && !advice().contains("--from latest"));
 }
 
 #[test]

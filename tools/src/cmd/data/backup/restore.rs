@@ -9,7 +9,7 @@ use crate::ops::backup::test_restore::TestRestore;
 use crate::ops::context::Context;
 use crate::ops::failure::interruptible;
 use crate::ops::project::run_once;
-use crate::ops::volumes::sources::{self, Source};
+use crate::ops::volumes::sources::{self, Source, Sources};
 use crate::ops::volumes::{explain_lost_node, from_backup, from_source, target};
 use crate::output::{self, Column, Format, column};
 use crate::{cli, text};
@@ -44,18 +44,6 @@ pub(super) async fn run(
         return restore(context, format, args).await.map_err(explain);
     }
     let found = sources::find(context, name).await?;
-    if args.list {
-        let all = Vec::from_iter(found.volumes.values().flatten().cloned());
-        output::list(format, &all, COLUMNS, |source| source.id.clone())?;
-        found.check_complete()?;
-        context.note(match all.is_empty() {
-            true => format!("{name} has no backup, and no live node has a copy"),
-            false => format!(
-                "restore with `quelea backup restore {name} --from latest`, or name a SOURCE"
-            ),
-        });
-        return Ok(());
-    }
     let request = from_source::Request {
         id: args.from.clone().filter(|id| id != "latest"),
         at_ms: moment(args.at.as_deref())?.map(|at| pki::rfc3339(&at).unwrap_or(0) * 1000 + 999),
@@ -64,6 +52,9 @@ pub(super) async fn run(
         overwrite: args.overwrite,
         timeout: Duration::from_secs(args.timeout),
     };
+    if args.list {
+        return list(context, format, name, &found, request).await;
+    }
     let restored = from_source::restore(context, &found, &request).await.map_err(explain)?;
     if let Some(project) = &request.into {
         context.note(format!(
@@ -77,6 +68,33 @@ pub(super) async fn run(
         &format!("restored {}", names.join(", ")),
         &restored,
     )
+}
+
+/// Lists the sources, and advises `--from latest` only if that would be accepted.
+async fn list(
+    context: &Context,
+    format: Format,
+    name: &str,
+    found: &Sources,
+    request: from_source::Request,
+) -> Result<()> {
+    let all = Vec::from_iter(found.volumes.values().flatten().cloned());
+    output::list(format, &all, COLUMNS, |source| source.id.clone())?;
+    found.check_complete()?;
+    if all.is_empty() {
+        context.note(format!("{name} has no backup, and no live node has a copy"));
+        return Ok(());
+    }
+    context.note(match from_source::check_latest(context, found, request).await {
+        Ok(()) => {
+            format!("restore with `quelea backup restore {name} --from latest`, or name a SOURCE")
+        }
+        Err(refusal) => format!(
+            "restore one with `quelea backup restore VOLUME --from SOURCE`. There is no `latest`: \
+             {refusal:#}"
+        ),
+    });
+    Ok(())
 }
 
 async fn restore(context: &Context, format: Format, args: &cli::RestoreBackup) -> Result<()> {
