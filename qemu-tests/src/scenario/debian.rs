@@ -2,6 +2,7 @@
 
 mod backup;
 mod chaos;
+pub(super) mod guides;
 mod lived_in;
 mod load;
 mod servers;
@@ -61,10 +62,8 @@ pub(super) fn servers(env: &Env, test: &str) -> Result<Outcome> {
     let builds = "for build in next deb1 deb2; do cp -r bin $build; done
         for build in bin next deb1 deb2; do echo $build >>$build/quelead; done";
     output(Command::new("sh").args(["-ec", builds]).current_dir(&dir))?;
-    for build in ["deb1", "deb2"].map(|build| dir.join(build)) {
-        let mut package = Command::new("cargo");
-        package.args(["xtask", "package", "--quick", "--built"]).arg(&build);
-        output(package.arg("--out").arg(&build).current_dir(env!("CARGO_MANIFEST_DIR")))?;
+    for build in ["deb1", "deb2"] {
+        package(&dir.join(build))?;
     }
     with_servers(env, &dir, &[Arch::Amd64; ALL.len()], |servers| {
         let mut figures = install(servers)?;
@@ -148,6 +147,13 @@ fn operator_home(env: &Env, test: &str) -> Result<PathBuf> {
         bin/quelea image pack root --out hello.oci --tag hello --entrypoint /hello"#;
     output(Command::new("sh").args(["-ec", files]).arg(built).current_dir(&dir))?;
     Ok(dir)
+}
+
+/// Writes the Debian package of a directory's programs into that directory.
+fn package(build: &Path) -> Result<()> {
+    let mut package = Command::new("cargo");
+    package.args(["xtask", "package", "--quick", "--built"]).arg(build);
+    output(package.arg("--out").arg(build).current_dir(env!("CARGO_MANIFEST_DIR"))).map(drop)
 }
 
 /// As [`with_images`], with a bare server of each architecture.

@@ -537,6 +537,13 @@ pub const ALL: &[Scenario] = &[
         "5 GiB of files that keep changing on plain ext4 get a consistent backup, with a short pause",
     ),
     full(
+        "debian_repository",
+        debian::guides::repository,
+        "a server without Rust installs and upgrades by apt, and refuses altered or forged packages",
+    ),
+    full("guide_postgres", debian::guides::postgres, "the guide to PostgreSQL works as printed"),
+    full("guide_rack", debian::guides::rack, "the guide to booting a rack works as printed"),
+    full(
         "debian_lived_in",
         debian::lived_in,
         "a server with needrestart, AppArmor, ufw, iscsid, multipathd, resolved and Docker: their upgrades and restarts disturb no pod",

@@ -1,45 +1,16 @@
 //! Runs the tutorial and the guides as they are printed, each in one shell beside its own machines.
-//!
-//! A block of `sh` is run. A block of `text` is an excerpt of the output of the one before it. Any
-//! other block is a file, whose name is the comment in its first line. `manual/lab.sh` provides
-//! what a page expects its reader to have, and checks what the page has led to.
+
+mod page;
 
 use std::path::Path;
 
+use self::page::Page;
 use crate::scheduled_backups::fixtures::{CREDENTIALS, restic_root, s3_at};
 use crate::support::{CommandOutput, QUELEA, eventually};
 use crate::systemd::build_deb;
 use crate::up::Machines;
 
 const CLONE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-/// Printed before the output of each step.
-const SEPARATOR: &str = "--- next step ---";
-
-/// A block of commands, and the excerpt of its output that follows it.
-struct Step<'a> {
-    script: String,
-    excerpt: &'a str,
-}
-
-fn steps(page: &str) -> Vec<Step<'_>> {
-    let mut steps = Vec::<Step>::new();
-    for block in page.split("```").skip(1).step_by(2) {
-        match block.split_once('\n').unwrap() {
-            ("sh", script) => steps.push(Step { script: script.into(), excerpt: "" }),
-            ("text", excerpt) => steps.last_mut().unwrap().excerpt = excerpt,
-            (_, file) => {
-                let name = file.lines().next().and_then(|line| line.strip_prefix("# "));
-                let name = name.unwrap_or_else(|| panic!("this block has no file name:\n{file}"));
-                steps.push(Step { script: format!("cat >{name} <<'EOF'\n{file}EOF"), excerpt: "" });
-            }
-        }
-    }
-    steps
-}
-
-fn single_spaced(text: &str) -> String {
-    Vec::from_iter(text.split_whitespace()).join(" ")
-}
 
 fn boot(test: &str, count: usize) -> Machines {
     let mut machines = Machines::new(test);
@@ -64,20 +35,8 @@ fn in_lab(machines: &Machines, script: &str) -> String {
 }
 
 fn follow(machines: &Machines, page: &str) {
-    let text = std::fs::read_to_string(format!("{CLONE}/docs/{page}.md")).unwrap();
-    let steps = steps(&text);
-    assert!(steps.iter().any(|step| !step.excerpt.is_empty()), "{page} shows no output");
-    let mut parts = vec![format!("before {page}")];
-    parts.extend(steps.iter().map(|step| step.script.clone()));
-    parts.push(format!("after {page}"));
-    let output = in_lab(machines, &parts.join(&format!("\necho '{SEPARATOR}'\n")));
-    assert_eq!(output.split(SEPARATOR).count(), parts.len(), "the shell has ended early");
-    for (Step { script, excerpt }, output) in steps.iter().zip(output.split(SEPARATOR).skip(1)) {
-        for line in excerpt.lines() {
-            let is_printed = single_spaced(output).contains(&single_spaced(line));
-            assert!(is_printed, "{line:?} is not in the output of:\n{script}");
-        }
-    }
+    let page = Page::read(CLONE, page).unwrap();
+    page.check(&in_lab(machines, &page.script())).unwrap();
 }
 
 fn follow_beside_s3(machines: &Machines, page: &str) {
@@ -132,8 +91,14 @@ fn an_upgrade_restarts_no_pod() {
 }
 
 #[test]
-fn a_signed_repository_installs_and_upgrades_and_altered_files_are_refused() {
-    let machines = boot("repository", 2);
+fn public_servers_form_a_flock_and_an_office_joins_as_a_site() {
+    follow(&boot("guide-providers", 4), "guides/providers");
+}
+
+/// The QEMU scenario `debian_repository` does the same with apt.
+#[test]
+fn the_script_installs_a_signed_tarball_and_refuses_an_altered_one() {
+    let machines = boot("repository", 1);
     let (dir, tree) = (&machines.flock.dir, machines.flock.dir.join("tree"));
     std::fs::create_dir_all(tree.join("usr/bin")).unwrap();
     std::fs::copy(QUELEA, tree.join("usr/bin/quelea")).unwrap();
@@ -143,5 +108,18 @@ fn a_signed_repository_installs_and_upgrades_and_altered_files_are_refused() {
         let deb = dir.join(format!("quelea_{version}_all.deb"));
         build_deb(&tree, version, &[&quelead, mark.as_bytes()].concat(), &deb);
     }
-    in_lab(&machines, ". \"$CLONE/tools/tests/flock/manual/repository.sh\"");
+    in_lab(
+        &machines,
+        r#". "$CLONE/tools/tests/flock/manual/repository.sh"
+        serve_releases 10.0.0.1
+        by_tarball() { ssh root@10.0.0.11 sh -s -- --tarball <install.sh; }
+        offer forged
+        is_refused by_tarball 'not signed'
+        offer altered
+        is_refused by_tarball checksum
+        ssh root@10.0.0.11 '! test -e /usr/bin/quelead'
+        offer second
+        by_tarball
+        [ "$(ssh root@10.0.0.11 tail -c 3 /usr/bin/quelead)" = two ]"#,
+    );
 }

@@ -61,6 +61,7 @@ fn summary(contents: &str) -> String {
 fn count(files: &BTreeMap<String, String>) -> (usize, usize) {
     let pages = files.iter().filter(|(name, _)| {
         USER_PARTS.iter().any(|part| name.starts_with(part))
+            && name.ends_with(".md")
             && !GENERATED.iter().any(|page| name.ends_with(page))
     });
     let text = String::from_iter(pages.map(|(_, text)| text.as_str()));

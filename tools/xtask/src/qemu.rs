@@ -59,9 +59,13 @@ const MORE_PACKAGES: &[Requirement] = &[
     ("ssh", "openssh-client"),
     ("/usr/lib/x86_64-linux-gnu/libnetsnmp.so.40", "libsnmp40"),
     ("/usr/lib/x86_64-linux-gnu/libevent-2.1.so.7", "libevent-2.1-7"),
-    // For `debian_*`.
+    // For `debian_*` and `guide_*`.
     ("mmdebstrap", "mmdebstrap"),
     ("redis-check-rdb", "redis-tools"),
+    ("jq", "jq"),
+    ("gpg", "gpg"),
+    ("gpg-agent", "gpg-agent"),
+    ("apt-ftparchive", "apt-utils"),
 ];
 
 pub(crate) fn packages(tier: Tier) -> Vec<Requirement<'static>> {
@@ -193,6 +197,8 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
         debian::prepare_for_guests()?;
         if options.selects("backup_of") || options.selects("volume_operations") {
             backups::install_with_s3_server()?;
+        } else if options.selects("debian_backup") {
+            backups::install_restic()?;
         }
     }
     run::check(&mut harness(options)?)

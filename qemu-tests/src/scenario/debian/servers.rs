@@ -148,7 +148,8 @@ impl Servers {
         Ok(qemu.spawn()?)
     }
 
-    fn command(&self, program: &str) -> Command {
+    /// A program on the operator's machine.
+    pub(super) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         let path = format!("{}/bin:/usr/sbin:/usr/bin", self.dir.display());
         command.env_clear().env("PATH", path).env("HOME", &self.dir).current_dir(&self.dir);

@@ -40,6 +40,11 @@ EOF
         chmod +x "$root/entrypoint"
         options=(--entrypoint /entrypoint --user postgres --env PATH=/pg:/bin --env PGDATA=/var/lib/postgresql/data)
         ;;
+    busybox)
+        install -D /bin/busybox "$root/bin/busybox"
+        for name in sleep wget; do ln -s busybox "$root/bin/$name"; done
+        options=(--env PATH=/bin)
+        ;;
     *)
         install -D "$(type -P hello)" "$root/hello"
         options=(--entrypoint /hello --env "TAG=$tag")
@@ -53,6 +58,8 @@ EOF
 # Gives each new flock the packed images, and notes the pods after an upgrade.
 quelea() {
     local flock=() image
+    # No command has made the flock of a rack.
+    if [ "$1" = run ] && [ -n "${QUELEA_NODE:-}" ]; then command quelea image import "${images[0]}" >/dev/null; fi
     command quelea "$@" || return
     case "$*" in
     'up --name '*) flock=(--flock "$3") ;;
@@ -105,8 +112,53 @@ service_as_unit() {
     export TOKEN URL=https://10.0.0.11:7443 SSL_CERT_FILE=$dir/certificate.pem CURL_CA_BUNDLE=$dir/certificate.pem
 }
 
+# Moves three machines to public addresses, each in its own subnet. The fourth stays behind a masquerading router, which is this host.
+three_providers() {
+    local address gateway
+    sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.{all,machines}.send_redirects=0
+    for address in 192.0.2.11 198.51.100.12 203.0.113.13; do
+        gateway=${address%.*}.1
+        ip address add "$gateway/24" dev machines
+        ssh "root@10.0.0.${address##*.}" "ip address add $address/24 dev eth0; ip route add default via $gateway"
+        ssh "root@$address" "ip address del 10.0.0.${address##*.}/24 dev eth0"
+    done
+    ssh root@10.0.0.14 ip route add default via 10.0.0.1
+    nft 'add table ip office
+        add chain ip office out { type nat hook postrouting priority 100; }
+        add rule ip office out ip saddr 10.0.0.14 ip daddr != 10.0.0.0/24 masquerade
+        add chain ip office in { type filter hook forward priority 0; }
+        add rule ip office in ip daddr 10.0.0.14 ct state new drop'
+}
+
+# Stands in for the BMC `bmc-N`, which switches on a machine with a blank disk on eth1.
+ipmitool() {
+    local number=${4#bmc-}
+    [[ $* == *' power on' ]] || return 0
+    ip tuntap add "tap$number" mode tap
+    ip link set "tap$number" master eth1 up
+    truncate -s 2G "$HOME/disk$number"
+    serve qemu-system-x86_64 -M q35 -cpu max -m 1024 -nodefaults -display none -serial "file:$HOME/serial$number" -device virtio-rng-pci \
+        -drive "file=$HOME/disk$number,format=raw,if=virtio,cache=unsafe" -netdev "tap,id=lan,ifname=tap$number,script=no,downscript=no" \
+        -device "virtio-net-pci,netdev=lan,mac=52:54:00:71:00:0$number,bootindex=0"
+}
+
 before() {
     case $1 in
+    guides/postgres)
+        pack postgres:17
+        printf '10.77.0.1%s n%s\n' 0 1 1 2 2 3 >"$HOME/hosts"
+        mount --bind "$HOME/hosts" /etc/hosts
+        quelea up root@10.77.0.10 root@10.77.0.11 root@10.77.0.12
+        ;;
+    guides/rack)
+        pack nginx
+        ip link add eth1 up address 52:54:00:71:01:01 type bridge
+        ip address add 10.0.0.1/24 dev eth1
+        ;;
+    guides/providers)
+        for tag in nginx busybox; do pack "$tag"; done
+        three_providers
+        ;;
     start/tutorial)
         for tag in nginx adminer postgres:17 restic/restic:0.18.1; do pack "$tag"; done
         ;;
@@ -168,6 +220,16 @@ after() {
         for received in '"firing"' '"resolved"' 'GET /ping'; do eventually grep "$received" "$HOME/servers.log"; done
         serve prometheus --config.file prometheus.yml --storage.tsdb.path data --web.listen-address 127.0.0.1:9090
         eventually scrapes_three_nodes
+        ;;
+    guides/postgres)
+        # shellcheck disable=SC2154 # The page sets it.
+        quelea node ls | grep -E "^$node +dead"
+        ;;
+    guides/rack)
+        quelea node ls -o json | jq -e '[.nodes[].boot_state] == ["disk", "disk", "disk"]'
+        ;;
+    guides/providers)
+        quelea --flock rented ps -o json | jq -e '[.pods[].node] | sort == ["n1", "n2", "n3"]'
         ;;
     guides/team)
         # Only the chosen nodes run the service and can read its keys.
