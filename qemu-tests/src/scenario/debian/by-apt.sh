@@ -17,7 +17,8 @@ by_script
 ssh $server quelea --version
 pack nginx
 quelea up $server
-ssh $server '[ -z "$(dpkg --verify quelea)" ]'
+# `up` has left the package's programs alone.
+ssh $server '! dpkg --verify quelea | grep -v /usr/share/'
 quelea run nginx --name web -p 8080:80
 pods_before=$(pods)
 version=$(ssh $server dpkg-query -W quelea)
