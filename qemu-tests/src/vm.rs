@@ -28,8 +28,9 @@ use std::{
 /// Serial lines kept in memory; later ones go to the log file only.
 const LINES_MAX: usize = 20_000;
 /// All that QEMU can emulate but a fifth level of page tables, which costs a fifth of a boot: each
-/// access that is not in its table of translations walks them.
-const CPU: &str = "max,la57=off";
+/// access that is not in its table of translations walks them. With ERMS, the kernel copies by
+/// `rep movsb`, which QEMU emulates byte by byte, at a third of the speed.
+const CPU: &str = "max,la57=off,erms=off";
 
 /// Kernel arguments of every test machine: what costs time under emulation and changes nothing we
 /// test is off. The last takes a quarter of the kernel's own instructions: a source of randomness

@@ -137,7 +137,7 @@ ipmitool() {
     ip tuntap add "tap$number" mode tap
     ip link set "tap$number" master eth1 up
     truncate -s 2G "$HOME/disk$number"
-    serve qemu-system-x86_64 -M q35 -cpu max -m 1024 -nodefaults -display none -serial "file:$HOME/serial$number" -device virtio-rng-pci \
+    serve qemu-system-x86_64 -M q35 -cpu max,la57=off,erms=off -m 1024 -nodefaults -display none -serial "file:$HOME/serial$number" -device virtio-rng-pci \
         -drive "file=$HOME/disk$number,format=raw,if=virtio,cache=unsafe" -netdev "tap,id=lan,ifname=tap$number,script=no,downscript=no" \
         -device "virtio-net-pci,netdev=lan,mac=52:54:00:71:00:0$number,bootindex=0"
 }
