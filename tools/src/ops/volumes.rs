@@ -107,7 +107,7 @@ async fn everything(context: &Context) -> Result<(Vec<Volume>, Vec<String>)> {
 }
 
 /// A suspected node is mostly just slow, and its data is not lost.
-fn is_up(node: &client::types::Node) -> bool {
+pub(in crate::ops) fn is_up(node: &client::types::Node) -> bool {
     matches!(&*node.state, "alive" | "suspect")
 }
 

@@ -92,6 +92,7 @@ fn a_cordon_keeps_pods_a_drain_moves_them_and_both_outlive_the_agent() {
     assert!(said.err.contains(why) && flock.ok(&["why", "hello"]).contains(why), "{said:?}");
     assert!(said.code == 1 && said.err.contains("default/hello."), "{said:?}");
     assert!(said.err.contains("quelea node uncordon n3"), "{said:?}");
+    assert_eq!(flock.say(&["--detailed-exitcode", "drain", "n3", "--timeout", "1"]).code, 5);
     let said = flock.say(&["drain", "n9"]);
     assert!(said.code == 1 && said.err.contains("no node n9"), "{said:?}");
 }

@@ -47,6 +47,9 @@ impl TestRestore {
         let spec = Deployment::get(context, &owner.namespace, &app).await?.in_effect()?.spec();
         let spec = spec.ok().context("this version of quelea cannot read the app's spec")?;
         let all = from_backup::snapshots(context, Some(owner)).await?;
+        if all.is_empty() {
+            crate::ops::volumes::target::check_has_local_volumes(context, owner).await?;
+        }
         let snapshot = match id {
             Some(id) => choice::by_id(&all, owner, id)?.clone(),
             None => {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use client::routes;
 use client::types::{Availability, ChangedFile, Pod, Why};
 use compact::BTreeSet;
@@ -10,6 +10,7 @@ use sched::record::DRAIN;
 
 use super::{POLL_INTERVAL, set_wish};
 use crate::ops::context::Context;
+use crate::ops::failure::undecided;
 use crate::ops::volumes;
 
 /// After this time a drain explains why pods have not moved.
@@ -57,10 +58,10 @@ pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Av
         if late {
             let pod = |p: &Pod| format!("{}/{} ({})", p.namespace, p.name, p.state);
             let pods: Vec<String> = left.iter().map(pod).collect();
-            bail!(
+            return Err(undecided(format!(
                 "node {target} still runs {} after {timeout_s} s; the drain continues. `quelea why APP` shows what a replica waits for, and `quelea node uncordon {target}` cancels the drain",
                 pods.join(", ")
-            );
+            )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -112,10 +113,10 @@ async fn have_volumes_left(context: &Context, node: &str, late: bool) -> Result<
     let left = volumes::transfer::left_on(context, node).await?;
     if let Some((volume, _)) = left.iter().find(|(_, fault)| fault.is_none()) {
         if late {
-            bail!(
+            return Err(undecided(format!(
                 "node {node} still has volume {volume}; the drain continues. `quelea volume ls` \
                  shows the progress, and `quelea node uncordon {node}` cancels the drain"
-            );
+            )));
         }
         return Ok(false);
     }

@@ -71,6 +71,8 @@ pub struct Summary {
     /// The apps that were restored stopped because something of theirs is missing, each with what
     /// to do.
     pub stopped: BTreeMap<String, String>,
+    /// The volumes and images that `--skip-failed` has passed over, each with the cause.
+    pub failures: Vec<String>,
 }
 
 /// Restores everything onto a flock that has no apps and volumes, or continues to.
@@ -153,6 +155,7 @@ pub async fn recover(context: &Context, request: &Request) -> Result<Summary> {
     }
     // The backups of a volume that is still empty would displace those with its data.
     finish(context, request.schedule && failures.is_empty()).await?;
+    summary.failures = failures;
     // An app that waits for a stopped one would hide the reason.
     if let Some(timeout) = request.timeout.filter(|_| summary.stopped.is_empty()) {
         all_ready(context, &apps, timeout).await?;

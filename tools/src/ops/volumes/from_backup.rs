@@ -138,6 +138,9 @@ pub async fn restore(context: &Context, request: &Request) -> Result<Summary> {
         "volume {target} exists and has files; choose another name for --as"
     );
     let all = snapshots(context, Some(source)).await?;
+    if all.is_empty() {
+        target::check_has_local_volumes(context, source).await?;
+    }
     let (snapshot, note) = select(&all, request)?;
     note.inspect(|note| context.note(note));
     restore_snapshot(context, request, snapshot).await

@@ -105,6 +105,7 @@ pub async fn find(context: &Context, text: &str) -> Result<Sources> {
     }
     owners.retain(|it| project.as_ref().map_or(*it == asked, |project| it.namespace == *project));
     if owners.is_empty() && repository_error.is_none() {
+        target::check_has_local_volumes(context, &asked).await?;
         return Err(missing(format!(
             "no volume or project {text} has data or backups; see `quelea volume ls`"
         )));

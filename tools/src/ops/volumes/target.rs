@@ -108,6 +108,19 @@ pub(super) async fn spec_of(context: &Context, owner: &Owner) -> Result<Option<S
     Ok(app.map(|app| app.in_effect()).transpose()?.and_then(|submission| submission.spec().ok()))
 }
 
+/// Refuses a replica whose data is all in named volumes, which have backups under their own names.
+pub async fn check_has_local_volumes(context: &Context, owner: &Owner) -> Result<()> {
+    let spec = spec_of(context, owner).await?.filter(|it| !it.has_data());
+    let named = spec.iter().flat_map(|it| it.disk_volumes().chain(it.network_volumes(owner.slot)));
+    let names = Vec::from_iter(named.map(|(own, _)| own.to_string())).join(", ");
+    match names.is_empty() {
+        true => Ok(()),
+        false => Err(missing(format!(
+            "{owner} has no backup of its own; name one of its volumes: {names}"
+        ))),
+    }
+}
+
 /// A named volume of any kind, or local ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OneVolume {

@@ -302,11 +302,43 @@ fn a_repeated_restore_passes_over_the_backups_of_what_it_replaces() {
     assert!(backup_ok(&flock, "restore shop/ --from latest").err.contains("is unfinished"));
     assert_eq!(exec(&flock, "shop/web.0", "cat /files/table"), "good\n");
 
+    for command in ["restore shop/web.0", "restore shop/web.0 --list", "test shop/web.0 -- true"] {
+        fails(&flock, command, "name one of its volumes: shop/files");
+    }
     let advice = || backup_ok(&flock, "restore shop/ --list").err;
     assert!(advice().contains("--from latest"));
     backup_ok(&flock, "disable");
     flock.line("volume create shop/new");
     assert!(advice().contains("shop/new has no source") && !advice().contains("--from latest"));
+}
+
+#[test]
+fn a_recovery_reports_a_volume_on_a_dead_node_and_then_takes_another_node() {
+    let store = Store::new("stranded");
+    let (old, repository) = (store.flock("stranded-old", 1), store.path());
+    run_files(&old, "shop", "");
+    exec(&old, "shop/web.0", "echo photos >/files/table");
+    old.line("rm shop/web");
+    store.enable(&old, 3);
+    drop(old);
+
+    let new = store.flock("stranded-new", 3);
+    ["n1", "n2"].iter().for_each(|node| drop(new.ok(&["cordon", node])));
+    let password = new.file("password", "test-password");
+    let recover = format!("recover {repository} --image restic --password-file {password}");
+    let mut first = new.command(&Vec::from_iter(["backup"].into_iter().chain(recover.split(' '))));
+    let mut first = super::Server(first.stderr(std::process::Stdio::piped()).spawn().unwrap());
+    let mut notes = std::io::BufReader::new(first.0.stderr.take().unwrap()).lines();
+    assert!(notes.any(|line| line.unwrap().contains("shop/files on n3")));
+    drop(first);
+    new.line("dev kill n3");
+    within(RESTIC_TIMEOUT, "n3 is dead", || new.ok(&["nodes"]).contains("dead"));
+    // No app stays stopped, so only the volume can tell of the failure.
+    fails(&new, &format!("{recover} --skip-failed"), "but:\ncannot restore volume shop/files");
+    new.line("uncordon n2");
+    backup_ok(&new, &recover);
+    run_files(&new, "shop", "");
+    assert_eq!(exec(&new, "shop/web.0", "cat /files/table"), "photos\n");
 }
 
 #[test]

@@ -167,10 +167,11 @@ pub(super) async fn run(context: &Context, format: Format, action: &BackupAction
             };
             let summary = recover::recover(context, &request).await?;
             let message = format!("the flock is restored as of {}", summary.time);
-            if summary.stopped.is_empty() || format == Format::Json {
+            let reasons = summary.failures.iter().chain(summary.stopped.values());
+            let reasons = Vec::from_iter(reasons.map(String::as_str));
+            if reasons.is_empty() || format == Format::Json {
                 output::print_result(format, &summary.snapshot, &message, &summary)?;
             }
-            let reasons = Vec::from_iter(summary.stopped.values().map(String::as_str));
             ensure!(reasons.is_empty(), "{message}, but:\n{}", reasons.join("\n"));
             Ok(())
         }

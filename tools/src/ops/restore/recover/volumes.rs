@@ -1,7 +1,8 @@
 //! Places the volumes of a lost flock on the new machines, and fills them from the repository.
 
 use anyhow::{Context as _, Result};
-use client::types::{BackupSnapshot, CreateVolume, Volume};
+use client::routes;
+use client::types::{BackupSnapshot, CreateVolume, Nodes, PlaceVolumes, Volume, WantedVolume};
 use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
 use records::Submission;
@@ -35,6 +36,8 @@ struct Progress<'a> {
     present: BTreeMap<Owner, Volume>,
     /// The items that the old flock left out on purpose.
     skipped: BTreeSet<String>,
+    /// See [`Volumes::new_homes`].
+    new_homes: BTreeMap<Owner, String>,
     failures: Vec<String>,
     capacity: Capacity,
     summary: &'a mut Summary,
@@ -56,7 +59,8 @@ impl Volumes<'_> {
         let skipped = schedule::settings(self.context).await?.skip;
         let apps = Vec::from_iter(pending.values().cloned());
         let capacity = self.create_together(records, &apps, &skipped).await?;
-        let mut progress = Progress { present, skipped, failures: Vec::new(), capacity, summary };
+        let (new_homes, failures) = (self.new_homes(&apps).await?, Vec::new());
+        let mut progress = Progress { present, skipped, new_homes, failures, capacity, summary };
         for (owner, record) in named_volumes(records) {
             let failure = self.restore_named(&owner, record, &apps, &mut progress).await?;
             let doubt = || {
@@ -105,6 +109,36 @@ impl Volumes<'_> {
             }
         }
         Ok(capacity)
+    }
+
+    /// Other nodes for the volumes that an earlier run has put on one that is down now. No app has
+    /// used them, so the backups have all their files.
+    async fn new_homes(&self, apps: &[Submission]) -> Result<BTreeMap<Owner, String>> {
+        let Nodes { nodes, .. } = self.context.endpoint.get(&routes::nodes()).await?;
+        let is_down =
+            |name: &String| !nodes.iter().any(|it| it.name == *name && volumes::is_up(it));
+        let stranded = named::list(self.context).await?.into_iter().filter(|it| {
+            let is_on_one_disk = it.network.is_none() && it.replication.is_none();
+            is_on_one_disk && it.apps.is_empty() && it.node.as_ref().is_some_and(is_down)
+        });
+        let volumes = Vec::from_iter(stranded.map(|it| WantedVolume {
+            namespace: it.namespace,
+            name: it.name,
+            size_bytes: it.size_bytes,
+            class: it.class,
+            replace: true,
+            replicated: false,
+        }));
+        if volumes.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let wanted = PlaceVolumes { volumes, apps: planned_apps(apps), node: None };
+        // Without a place, each volume fails by itself, and `--skip-failed` can pass it over.
+        let places = named::place(self.context, &wanted).await.unwrap_or_else(|error| {
+            self.context.note(format!("no other node takes a dead node's volumes: {error:#}"));
+            Vec::new()
+        });
+        Ok(places.into_iter().map(|it| (Owner::named(&it.namespace, &it.name), it.node)).collect())
     }
 
     /// Why an operator has to look at restored volumes before their app starts.
@@ -167,7 +201,8 @@ impl Volumes<'_> {
                     Ok(())
                 }
                 Some(snapshot) => {
-                    self.fill(owner, &node, snapshot, progress.summary).await.map(drop)
+                    let node = progress.new_homes.get(owner).unwrap_or(&node);
+                    self.fill(owner, node, snapshot, progress.summary).await.map(drop)
                 }
                 None => {
                     context

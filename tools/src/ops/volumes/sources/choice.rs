@@ -66,7 +66,8 @@ impl<'a> Choice<'a> {
         });
         bail!(
             "{owner} started again without its data {} ago, so the newest source may not be the \
-             one that you want. Choose:\n  from before that: {before}\n  the newest: {since}",
+             one that you want. Choose:\n  from before that: {before}\n  the newest: {since}\n\
+             `quelea backup restore {owner} --list` shows all, also the data that nodes have kept",
             text::age(self.backup.history_ms)
         )
     }
