@@ -12,6 +12,8 @@ use crate::text;
 const REPLACED: &str = "replaced by an operator";
 /// After this time, a volume that has replaced another one is taken to be the wanted one.
 const SUCCESSOR_DOUBT_MS: u64 = 7 * 24 * 3_600_000;
+/// Backups of a volume and of its successor that are this close may be in either order.
+const OVERLAP_MS: u64 = 60_000;
 const ID_DIGITS: usize = 64;
 
 /// The default among the backups of one volume.
@@ -33,8 +35,10 @@ impl<'a> Choice<'a> {
     ) -> Option<Self> {
         let all = Vec::from_iter(all.into_iter().filter(|it| is_in_time(it, at)));
         let (newest, rival) = (*all.last()?, before_loss(&all));
-        let is_alone =
-            |old: &&BackupSnapshot| all.iter().all(|it| it.time_ms <= old.time_ms || it.bytes == 0);
+        // By position, because times have whole seconds, and two nodes may start in the same one.
+        let is_alone = |old: &&BackupSnapshot| {
+            all.iter().rev().take_while(|it| it.id != old.id).all(|it| it.bytes == 0)
+        };
         Some(match rival.filter(is_alone).filter(|_| at.is_none()) {
             Some(backup) => Self { backup, rival: None, skips_empty: true },
             None => Self { backup: newest, rival, skips_empty: false },
@@ -105,8 +109,10 @@ fn before_loss<'a>(all: &[&'a BackupSnapshot]) -> Option<&'a BackupSnapshot> {
             let is_recent = newest.bytes == 0
                 || newest.time_ms < later.history_ms.saturating_add(SUCCESSOR_DOUBT_MS);
             // The old node may make a backup before it hears of the successor.
-            let is_first =
-                all.iter().all(|it| it.time_ms > own.time_ms || it.history_ms != later.history_ms);
+            let is_older = |it: &&BackupSnapshot| {
+                it.history_ms == later.history_ms && it.time_ms + OVERLAP_MS <= own.time_ms
+            };
+            let is_first = later.history_ms > own.history_ms && !all.iter().any(is_older);
             let is_successor = later.history_ms >= own.time_ms || later.bytes == 0 || is_first;
             if !(later.began_empty && is_recent && is_successor) {
                 break;
@@ -187,8 +193,11 @@ pub fn describe(
         (gossip::clock::is_in_future(it.time_ms), std::cmp::Reverse(it.time_ms))
     });
     let timeline = timeline(&Vec::from_iter(&all));
-    let last_good_ms = before_loss(&Vec::from_iter(&timeline)).map_or(u64::MAX, |it| it.time_ms);
-    for source in all.iter_mut().filter(|it| it.note.is_empty() && it.time_ms > last_good_ms) {
+    let last_good = before_loss(&Vec::from_iter(&timeline)).map(|it| &it.id);
+    let is_last_good =
+        |it: &Source| last_good == Some(it.backup.as_ref().map_or(&it.id, |it| &it.id));
+    let newer = all.iter().position(is_last_good).unwrap_or(0);
+    for source in all.iter_mut().take(newer).filter(|it| it.note.is_empty()) {
         source.note = "made after the volume started again without its data".into();
     }
     all
@@ -232,4 +241,41 @@ pub fn latest<'a>(
 /// The copy that `quelea volume restore --from NODE` takes of those on that node.
 pub fn last_written<'a>(copies: impl IntoIterator<Item = &'a Volume>) -> Option<&'a Volume> {
     copies.into_iter().max_by_key(|copy| copy.written_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_successor_that_is_backed_up_in_the_same_second_is_not_taken_in_silence() {
+        // The volume began at 1 s, and its successor at 99 s. Each is a name, a time and a size.
+        let chosen = |later: &[(&str, u64, u64)]| {
+            let all =
+                [&[("old-1", 90, 9)], later].concat().into_iter().map(|(id, time_s, bytes)| {
+                    BackupSnapshot {
+                        id: id.into(),
+                        time_ms: time_s * 1000,
+                        history_ms: if id.starts_with("old") { 1000 } else { 99_000 },
+                        began_empty: true,
+                        bytes,
+                        ..Default::default()
+                    }
+                });
+            let owner = Owner::named("shop", "data");
+            let all = describe(&owner, None, &Vec::from_iter(all), &[], 0);
+            match latest(&owner, &Vec::from_iter(&all), None, "--from") {
+                Ok(source) => source.unwrap().id.clone(),
+                Err(choice) => {
+                    choice.to_string().split("--from ").nth(1).unwrap()[..5].to_owned() + "?"
+                }
+            }
+        };
+        assert_eq!(chosen(&[("old-2", 100, 9), ("new-1", 100, 0)]), "old-2");
+        assert_eq!(chosen(&[("old-2", 100, 9), ("new-1", 100, 1)]), "old-2?");
+        assert_eq!(chosen(&[("new-1", 100, 1), ("old-2", 100, 9)]), "old-2");
+        assert_eq!(chosen(&[("new-1", 100, 1), ("old-2", 101, 9), ("new-2", 120, 2)]), "old-2?");
+        let revived = [("new-1", 100, 1), ("old-2", 900, 9), ("new-2", 990, 2)];
+        assert_eq!(chosen(&revived), "new-2", "an operator has gone back and forth");
+    }
 }
