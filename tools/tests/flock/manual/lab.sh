@@ -34,7 +34,7 @@ pack() {
         cat >"$root/entrypoint" <<'EOF'
 #!/bin/sh
 set -e
-[ -s "$PGDATA/PG_VERSION" ] || initdb --no-sync --locale=C ${POSTGRES_PASSWORD_FILE:+--pwfile="$POSTGRES_PASSWORD_FILE"}
+[ -s "$PGDATA/PG_VERSION" ] || initdb --locale=C ${POSTGRES_PASSWORD_FILE:+--pwfile="$POSTGRES_PASSWORD_FILE"}
 exec postgres -c listen_addresses='*'
 EOF
         chmod +x "$root/entrypoint"
@@ -113,6 +113,7 @@ service_as_unit() {
 }
 
 # Moves three machines to public addresses, each in its own subnet. The fourth stays behind a masquerading router, which is this host.
+# shellcheck disable=SC2029 # The addresses are filled in here.
 three_providers() {
     local address gateway
     sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.{all,machines}.send_redirects=0
