@@ -300,6 +300,11 @@ async fn destination(
     Ok((location.with_context(|| format!("no node can hold volume {target}"))?.node, false))
 }
 
+async fn is_being_backed_up(context: &Context, volume: &Owner) -> bool {
+    let items = crate::ops::backup::schedule::overview(context).await.unwrap_or_default().items;
+    items.iter().any(|it| it.item == records::backup::item_of(volume) && it.state == "running")
+}
+
 /// Has a node replace volumes with a snapshot, and returns their epoch. That of a named volume is
 /// signed; that of a replica belongs into its app's submission.
 pub async fn restore_on(
@@ -311,7 +316,19 @@ pub async fn restore_on(
 ) -> Result<u64> {
     let wanted = wanted(snapshot, volume);
     let (endpoint, route) = (context.reach(node).await?, path(routes::restore_backup, target));
-    let VolumeEpoch { epoch } = endpoint.post(&route, &wanted).await.map_err(or_too_old)?;
+    let mut attempts = 0;
+    let VolumeEpoch { epoch } = loop {
+        attempts += 1;
+        // A node refuses while it backs the volume up, and reports that backup a moment later.
+        match endpoint.post(&route, &wanted).await {
+            Err(client::Error::Refused { status: 409, .. })
+                if attempts < 4 || is_being_backed_up(context, target).await =>
+            {
+                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            }
+            answer => break answer.map_err(or_too_old)?,
+        }
+    };
     if target.is_named() {
         named::choose(context, target, (epoch, node), VolumeRecord::default()).await?;
     }
