@@ -59,8 +59,8 @@ impl Context {
         Ok(record.map(|record| (operator.name().to_owned(), record)))
     }
 
-    /// The start of a refusal in `namespace`. An operator who has named none probably means one of
-    /// their own, and needs no more rights.
+    /// A hint to put before a permission error in `default`. Without `-n`, an operator with a
+    /// limited key probably means their own namespace.
     ///
     /// # Errors
     /// The node does not answer.

@@ -1,5 +1,7 @@
 //! Restores volumes from the backup repository.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context as _, Result, bail, ensure};
 use client::routes;
 use client::types::{BackupItem, BackupSnapshot, CreateVolume, Nodes, PlaceVolumes, RestoreBackup};
@@ -300,6 +302,9 @@ async fn destination(
     Ok((location.with_context(|| format!("no node can hold volume {target}"))?.node, false))
 }
 
+/// The time in which the flock learns that a node has begun a backup.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+
 async fn is_being_backed_up(context: &Context, volume: &Owner) -> bool {
     let items = crate::ops::backup::schedule::overview(context).await.unwrap_or_default().items;
     items.iter().any(|it| it.item == records::backup::item_of(volume) && it.state == "running")
@@ -316,15 +321,15 @@ pub async fn restore_on(
 ) -> Result<u64> {
     let wanted = wanted(snapshot, volume);
     let (endpoint, route) = (context.reach(node).await?, path(routes::restore_backup, target));
-    let mut attempts = 0;
+    let began = Instant::now();
     let VolumeEpoch { epoch } = loop {
-        attempts += 1;
-        // A node refuses while it backs the volume up, and reports that backup a moment later.
+        // A node refuses while it backs the volume up. A long restore that fails is not repeated.
+        let is_busy = is_being_backed_up(context, target).await;
         match endpoint.post(&route, &wanted).await {
             Err(client::Error::Refused { status: 409, .. })
-                if attempts < 4 || is_being_backed_up(context, target).await =>
+                if is_busy || began.elapsed() < REPORT_DELAY =>
             {
-                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                tokio::time::sleep(Duration::from_secs(1)).await;
             }
             answer => break answer.map_err(or_too_old)?,
         }
