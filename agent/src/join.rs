@@ -5,7 +5,7 @@
 //! resumes.
 
 use std::io::Write as _;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use abi::file::{Durability, replace_with};
 use anyhow::{Context as _, Result, bail};
 use client::invited::Admission;
+use client::types::NetCheck;
 use client::{Endpoint, Error};
 use compact::BTreeMap;
 use identity::{base64, hex, invite, pinned};
@@ -64,12 +65,13 @@ pub fn run(ticket: &str, seeds: &[String]) -> Result<String> {
     let used = sha256(ticket.as_bytes());
     let resuming = std::fs::read_to_string(USED).is_ok_and(|by| by.trim() == used);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let plan = preflight(resuming)?;
+    let facts = Facts::parse(&sh(&service::facts_script())?);
+    let plan = preflight(&facts, resuming)?;
     if plan.credentials {
         let (admission, address) = runtime.block_on(redeem(ticket, &seeds))?;
         identity::make_private_dir(Path::new("/etc/quelea"))?;
         identity::write_public(Path::new(USED), used.as_bytes())?;
-        become_node(admission, &half, address)?;
+        become_node(admission, &half, address, &facts)?;
     }
     install(&plan)?;
     if plan.service != Service::Keep {
@@ -83,8 +85,7 @@ fn sha256(bytes: &[u8]) -> String {
 }
 
 /// Plans the installation. `resuming`: the existing files came from this invite.
-fn preflight(resuming: bool) -> Result<Plan> {
-    let facts = Facts::parse(&sh(&service::facts_script())?);
+fn preflight(facts: &Facts, resuming: bool) -> Result<Plan> {
     let named = facts.node.as_ref().and_then(|file| file.as_ref().ok()?.name.clone());
     if let Some(flock) = facts.flock.as_ref().filter(|_| !resuming) {
         bail!(
@@ -102,7 +103,7 @@ fn preflight(resuming: bool) -> Result<Plan> {
     let nodes = named.into_iter().collect();
     let flock = facts.flock.as_ref();
     let wanted = InstallRequest { flock, nodes: &nodes, sha256: &sha256, upgrade: false };
-    plan(&facts, &wanted).map_err(|reasons| {
+    plan(facts, &wanted).map_err(|reasons| {
         let reasons = reasons.join("\n  ");
         anyhow::anyhow!("cannot join this machine; nothing was changed, and the invite is still valid:\n  {reasons}")
     })
@@ -115,8 +116,22 @@ async fn redeem(ticket: &str, seeds: &[Seed]) -> Result<(Admission, IpAddr)> {
     for Seed { public, addr } in seeds {
         let tls = pinned::node_tls(*public)?;
         let node = Endpoint::Stranger { addr: *addr, tls, through: None };
-        match node.post::<Admission>(&client::routes::join(ticket), &()).await {
-            Ok(admission) => return Ok((admission, own_address(*addr)?)),
+        let own = match own_address(*addr) {
+            Ok(own) => own,
+            Err(error) => {
+                silent.push(format!("no route to {addr}: {error}"));
+                continue;
+            }
+        };
+        let listener = TcpListener::bind((own, client::API_PORT));
+        let listener = listener.and_then(|it| it.set_nonblocking(true).map(|()| it));
+        let path = format!("{}?address={own}", client::routes::join(ticket));
+        match node.post::<Admission>(&path, &()).await {
+            Ok(mut admission) => {
+                // Without the node's call, that is the address of a masquerading router.
+                admission.seen.take_if(|_| listener.and_then(|it| it.accept()).is_err());
+                return Ok((admission, own));
+            }
             Err(error @ Error::Unreachable { .. }) => silent.push(error.to_string()),
             Err(error) => return Err(error.into()),
         }
@@ -129,23 +144,30 @@ async fn redeem(ticket: &str, seeds: &[Seed]) -> Result<(Admission, IpAddr)> {
 }
 
 /// The source address of packets to a node.
-fn own_address(node: SocketAddr) -> Result<IpAddr> {
-    let any: SocketAddr = if node.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }.parse()?;
-    let socket = UdpSocket::bind(any).context("cannot find this machine's address")?;
+fn own_address(node: SocketAddr) -> std::io::Result<IpAddr> {
+    let any: IpAddr =
+        if node.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
     // Connecting a UDP socket sends nothing.
-    socket.connect(node).context("cannot find this machine's address")?;
+    socket.connect(node)?;
     Ok(socket.local_addr()?.ip())
 }
 
-fn become_node(admission: Admission, half: &[u8; 32], address: IpAddr) -> Result<()> {
-    let Admission { half: other, mut given } = admission;
+fn become_node(
+    admission: Admission,
+    half: &[u8; 32],
+    address: IpAddr,
+    facts: &Facts,
+) -> Result<()> {
+    let Admission { half: other, mut given, seen } = admission;
     let other = hex::decode_array(&other).context(
         "cannot create this node's key: the inviting node sent invalid key material; create a new \
          invite with `quelea node invite`",
     )?;
     let seed = invite::node_key(half, &other);
     given.files.insert("node.key".into(), pki::ed25519::key_pem(&seed));
-    let file = NodeFile { address: Some(address), ..NodeFile::default() };
+    let advertise = service::addresses::further(facts, address, seen.as_slice());
+    let file = NodeFile { address: Some(address), advertise, ..NodeFile::default() };
     setup::adopt::adopt(&given, &file, Path::new(NODE_FILE), None, false).with_context(|| {
         format!("cannot install the node's credentials, and the invite is used up; create a new one with `quelea node invite {}`", given.name)
     })?;
@@ -199,7 +221,7 @@ fn sh(script: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Waits until this node knows another one.
+/// Waits until this node knows another one, and all ports work between them.
 async fn ready() -> Result<String> {
     // Only these fields: a decoder for all would take 20 kB.
     #[derive(serde::Deserialize)]
@@ -218,12 +240,17 @@ async fn ready() -> Result<String> {
     let name = file.name.unwrap_or_default();
     let node = Endpoint::Unix(file.run.join("api.sock"));
     let started = Instant::now();
+    let mut problems = vec!["the agent does not answer; see `journalctl -u quelea`".to_owned()];
     while started.elapsed() < READY_TIMEOUT {
+        if let Ok(check) = node.post::<NetCheck>(&client::routes::net_check(), &()).await {
+            problems = check.problems;
+        }
         if let Ok(Nodes { nodes }) = node.get(&client::routes::nodes()).await {
             let others = nodes.iter().filter(|node| node.state == "alive" && node.name != name);
             let others: Vec<&str> = others.map(|node| node.name.as_str()).collect();
             let own = nodes.iter().find(|node| node.name == name);
-            if !others.is_empty() && own.is_some_and(|own| !own.prefix.is_empty()) {
+            let has_subnet = own.is_some_and(|own| !own.prefix.is_empty());
+            if !others.is_empty() && has_subnet && problems.is_empty() {
                 return Ok(format!(
                     "this machine joined as node {name}; connected to {}",
                     others.join(", ")
@@ -233,7 +260,8 @@ async fn ready() -> Result<String> {
         tokio::time::sleep(READY_EVERY).await;
     }
     bail!(
-        "node {name} has not reached any other node after {} s; check that UDP 7400 and 7401 and TCP 7402 are open between the machines, and see `journalctl -u quelea`; run the same join command to wait again",
-        READY_TIMEOUT.as_secs()
+        "node {name} has not joined after {} s:\n  {}\ncheck that UDP 7400 and 7401 and TCP 7402 are open between the machines, and see `journalctl -u quelea`; run the same join command to wait again",
+        READY_TIMEOUT.as_secs(),
+        problems.join("\n  ")
     )
 }

@@ -155,7 +155,8 @@ fn wait_for_address(
         let lacks = match resolved {
             Some(config) if has_address(config.address) => return Ok(Some(config)),
             Some(config) => format!(
-                "no network interface has the address {}, which is set in {}",
+                "no network interface has the address {}, which is set in {}; an address that NAT \
+                 forwards to this machine belongs in `advertise`",
                 config.address,
                 path.display()
             ),
@@ -532,8 +533,8 @@ fn start_api(shared: ServerState, config: &NodeConfig, listener: Handle) -> anyh
     let tls = tls::server(&config.credentials)?;
     // `sudo quelea dev` gives this directory to its user.
     let of_dev = config.dev.then(|| nix::sys::stat::stat(&config.run).ok()).flatten();
-    let (socket, addr) =
-        ((config.socket_path(), of_dev.map_or(0, |it| it.st_uid)), config.api_addr());
+    let socket = (config.socket_path(), of_dev.map_or(0, |it| it.st_uid));
+    let addr = config.listen_addr(config.api_addr());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new()

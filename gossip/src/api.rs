@@ -1,6 +1,6 @@
 //! The core's inputs, outputs and events.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::error::Error;
 use crate::map::{Record, Rev};
@@ -14,6 +14,17 @@ pub enum Expect {
     /// No record, or a deleted one.
     Absent,
     Version(Rev),
+}
+
+/// The path to a member that has several addresses, or that NAT separates from this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Route {
+    /// The best address that has answered.
+    pub addr: SocketAddr,
+    /// The member does not have that address itself, so other ports may be closed there.
+    pub is_translated: bool,
+    /// The member sees this node at a translated address.
+    pub is_behind_nat: bool,
 }
 
 /// An input to [`crate::Gossip::step`].
@@ -66,6 +77,14 @@ pub enum Input<'a> {
     Forget { name: &'a str },
     /// Changes this node's advertised address.
     Address(SocketAddr),
+    /// The further addresses that a member, or this node, has signed. They have its usual port.
+    Addresses {
+        name: &'a str,
+        /// Those on its interfaces.
+        local: &'a [IpAddr],
+        /// Those that NAT forwards to it.
+        translated: &'a [IpAddr],
+    },
     /// The kernel refused a datagram as too long for the link (EMSGSIZE). It counts as lost.
     TooLong {
         /// The datagram's destination.
@@ -158,6 +177,8 @@ pub enum Event {
     Probed { name: String },
     /// A member acked a probe only through another one, so the direct path may be broken.
     IndirectAck { name: String },
+    /// The result of [`crate::Gossip::route`] has changed.
+    Route { name: String },
     /// A record written at this node lost to a concurrent write.
     Superseded {
         /// The version written here.

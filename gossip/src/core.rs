@@ -3,12 +3,12 @@
 mod members;
 
 use std::borrow::Cow;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use compact::BTreeMap;
 use rand::Rng;
 
-use crate::api::{Event, Input, Output};
+use crate::api::{Event, Input, Output, Route};
 use crate::config::{Config, Timing};
 use crate::error::Error;
 use crate::frame::{Binding, KeyRing};
@@ -177,6 +177,10 @@ impl Gossip {
             Input::Address(addr) => {
                 self.with_swim(&mut step, |swim, ctx| swim.readdress(addr, ctx));
             }
+            Input::Addresses { name, local, translated } => {
+                let (nid, lists) = (self.swim.table.nid_of(name), (local, translated));
+                self.with_swim(&mut step, |swim, ctx| swim.set_addresses(nid, lists, ctx));
+            }
         }
         let me = self.sender();
         let swim = &mut self.swim;
@@ -221,6 +225,16 @@ impl Gossip {
         let nid = self.swim.table.nid_of(name);
         let entry = self.swim.table.get(nid)?;
         (*entry.member.name == *name).then(|| self.swim.listed(nid, &entry.member))
+    }
+
+    /// The route to a member; `None` while it is simply reached at [`Member::addr`].
+    pub fn route(&self, name: &str) -> Option<Route> {
+        self.swim.route(self.swim.table.nid_of(name))
+    }
+
+    /// Whether [`Input::Addresses`] with these would change nothing.
+    pub fn has_addresses(&self, name: &str, local: &[IpAddr], translated: &[IpAddr]) -> bool {
+        self.swim.has_addresses(self.swim.table.nid_of(name), (local, translated))
     }
 
     /// Whether a member is listed as dead because of [`Event::Flapping`].
@@ -454,7 +468,9 @@ impl Gossip {
             }
         }
         let known = self.swim.table.get(nid).is_some_and(|e| e.member.generation == generation);
-        if !known && !self.swim.is_join_blocked() {
+        if known {
+            self.with_swim(step, |swim, ctx| swim.on_source(nid, from, ctx));
+        } else if !self.swim.is_join_blocked() {
             let introduced = introduces(nid, opened.plain);
             self.with_swim(step, |swim, ctx| swim.on_unknown(nid, dest, introduced, ctx));
         }

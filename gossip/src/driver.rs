@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -42,7 +42,7 @@ const SLOW_QUIET_US: u64 = 60_000_000;
 #[derive(Debug, Clone)]
 pub struct DriverConfig {
     pub name: String,
-    /// Local UDP address; port 0 picks one.
+    /// Local UDP address; port 0 picks one. `[::]` serves IPv4 as well.
     pub bind: SocketAddr,
     /// The address that peers use; port 0 stands for the bound port. `None` uses `bind`, which then
     /// must not be a wildcard.
@@ -111,7 +111,7 @@ impl Driver {
             let errno = e.raw_os_error().unwrap_or(0);
             Error::Socket { operation, addr: cfg.bind, errno }
         };
-        let socket = UdpSocket::bind(cfg.bind).map_err(|e| failed("bind", &e))?;
+        let socket = crate::sys::bind_udp(cfg.bind).map_err(|e| failed("bind", &e))?;
         let addr = socket.local_addr().map_err(|e| failed("getsockname", &e))?;
         crate::sys::set_receive_buffer(&socket, RECEIVE_BUFFER_BYTES);
         let mut public = cfg.advertise.unwrap_or(addr);
@@ -126,9 +126,11 @@ impl Driver {
         let group = match cfg.gossip.discover {
             None => None,
             Some(group) => {
-                let group = crate::sys::on_link(group, addr.ip());
+                let local = if addr.ip().is_unspecified() { public.ip() } else { addr.ip() };
+                let group = crate::sys::on_link(group, local);
                 cfg.gossip.discover = Some(group);
-                let joined = crate::sys::join_group(group, addr.ip());
+                crate::sys::set_multicast_source(&socket, local);
+                let joined = crate::sys::join_group(group, local);
                 Some(joined.map_err(|(operation, e)| Error::Socket {
                     operation,
                     addr: group,
@@ -226,6 +228,10 @@ impl Driver {
                     Ok((len, from)) => {
                         self.stats.received += 1;
                         let bytes = bytes.get(..len).unwrap_or(&[]);
+                        let from = match from.ip().to_canonical() {
+                            ip @ IpAddr::V4(_) => SocketAddr::new(ip, from.port()),
+                            IpAddr::V6(_) => from,
+                        };
                         let input = Input::Datagram { from, bytes };
                         self.gossip.step(now_us, wall_ms, input, &mut self.rng, &mut self.out);
                     }

@@ -247,6 +247,8 @@ fn associated(header: &[u8], to: Binding) -> ([u8; HEADER_BYTES + 16], usize) {
 
 /// The replay window of one sender boot: the newest counter and the 128 below it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+// Without padding, for the size of a table entry.
+#[repr(C, packed(8))]
 pub(crate) struct ReplayWindow {
     newest: u64,
     seen: u128,

@@ -33,6 +33,8 @@
 //!   to this boot of this node, and not a replay (`tests/it/hostile.rs`). The one exception is a
 //!   *hello* replayed to a node that has restarted since. It gets one reply, no longer than itself
 //!   and bound to the original sender.
+//! - Any other address of a member is used only after the member has signed an answer to a
+//!   challenge sent there (`sim --translated`).
 //! - The same updates in any order, with any duplicates, give the same member list and map
 //!   (`swim::tests`, `map::tests`).
 //! - A node never declares a member dead that its own probe reached, nor on a single report. No
@@ -80,7 +82,7 @@ mod timers;
 mod trust;
 mod wire;
 
-pub use api::{Event, Expect, Input, Output, Persist};
+pub use api::{Event, Expect, Input, Output, Persist, Route};
 pub use clock::wall_ms;
 pub use config::{
     BODY_MAX_BYTES, Config, Limits, MEMBERS_MAX, PACKET_MAX_BYTES, PACKET_SAFE_BYTES, Profile,
@@ -92,4 +94,5 @@ pub use frame::{KEYS_MAX, KeyRing, SecretKey};
 pub use host::group_for;
 pub use map::{BodyParts, Codec, Record, Rev};
 pub use member::{Identity, Member, MemberInfo, MemberProof, State};
+pub use swim::ADDRESSES_MAX;
 pub use trust::{Delivery, PROOF_BYTES, Proof, Trust, TrustAll};

@@ -45,6 +45,8 @@ pub(crate) mod tag {
     pub(crate) const RELAYED: u8 = 25;
     pub(crate) const PING_FOR: u8 = 26;
     pub(crate) const ACK_FOR: u8 = 27;
+    pub(crate) const CHALLENGE: u8 = 28;
+    pub(crate) const ANSWER: u8 = 29;
 }
 
 /// A parsed message. Lists are parsed lazily.
@@ -79,6 +81,17 @@ pub(crate) enum Message<'a> {
     PingReq {
         seq: u32,
         target: Nid,
+    },
+    /// Tests the address `to`; see `swim::routes`.
+    Challenge {
+        nonce: u64,
+        to: SocketAddr,
+    },
+    /// The answer to a challenge that came from `seen`.
+    Answer {
+        nonce: u64,
+        seen: SocketAddr,
+        proof: Option<&'a [u8; PROOF_BYTES]>,
     },
     Updates(Reader<'a>),
     /// Unconfirmed members from the sender's roster, in full form, with their last known status.
@@ -173,6 +186,12 @@ impl<'a> Message<'a> {
                 Message::AckFor { seq: r.u32()?, proof: r.bytes(PROOF_BYTES)?.try_into().ok()? }
             }
             tag::PING_REQ => Message::PingReq { seq: r.u32()?, target: Nid(r.u64()?) },
+            tag::CHALLENGE => Message::Challenge { nonce: r.u64()?, to: r.addr()? },
+            tag::ANSWER => Message::Answer {
+                nonce: r.u64()?,
+                seen: r.addr()?,
+                proof: r.bytes(PROOF_BYTES).and_then(|proof| proof.try_into().ok()),
+            },
             tag::UPDATES => Message::Updates(*r),
             tag::HINTS => Message::Hints(*r),
             tag::HELLO => Message::Hello(Update::read(r)?),

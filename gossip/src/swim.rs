@@ -19,6 +19,7 @@
 //! | `broadcast`, `queue` | dissemination: gossip rounds and piggybacking |
 //! | `push_pull` | anti-entropy for the member list |
 //! | `join`, `discover`, `roster` | join, reconnect, leave; discovery; persisted members |
+//! | `routes` | the choice among a member's addresses; NAT |
 //! | `name_conflict` | two nodes with one name |
 //! | `signing`, `unicast` | members' signatures; signed messages between members |
 //! | `dispatch` | routing of received messages |
@@ -32,8 +33,8 @@
 //! - About eight receivers of a suspicion probe the suspect at once, so confirmations and
 //!   refutations come early.
 //! - A suspicion's timeout declares the member dead only on a node whose own probe failed.
-//! - A probe has two rounds of ping-reqs, through different helpers. Its ack timeout follows the
-//!   measured RTT.
+//! - A probe has two rounds of ping-reqs, through different helpers. Its timeouts, and those of
+//!   a suspicion, follow the member's measured RTT.
 //! - A late timer is treated as a local stall, and extends the running timeouts.
 //! - Timeouts and intervals grow with the delay of timers and acks, and with the share of suspects.
 //!   A node with unread datagrams accuses nobody.
@@ -57,6 +58,7 @@ mod push_pull;
 mod queue;
 mod refute;
 mod roster;
+mod routes;
 mod signing;
 mod suspicion;
 pub(crate) mod table;
@@ -64,6 +66,7 @@ mod unicast;
 mod update;
 
 pub(crate) use join::Join;
+pub use routes::ADDRESSES_MAX;
 pub(crate) use unicast::encode_unicast;
 
 use std::collections::VecDeque;
@@ -121,6 +124,7 @@ enum Timer {
     NameConflict,
     SignedProbe(Nid),
     Damping(Nid),
+    Route(Nid),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -186,7 +190,8 @@ pub(crate) struct Swim {
     boot: u64,
     verifier: Verifier,
     unicasts: Unicasts,
-    /// Rate limit for signing and verifying the acks of indirect probes.
+    routes: routes::Routes,
+    /// Rate limit for signing answers, and for verifying the acks of indirect probes.
     answers: TokenBucket,
 }
 
@@ -233,6 +238,7 @@ impl Swim {
             boot: 0,
             verifier: Verifier::default(),
             unicasts: Unicasts::default(),
+            routes: routes::Routes::default(),
             answers: TokenBucket::new(),
         }
     }
@@ -304,6 +310,7 @@ impl Swim {
                 Timer::Join => self.join_tick(ctx),
                 Timer::Unconfirmed => self.expire_unconfirmed(ctx),
                 Timer::Damping(nid) => self.damping_due(nid, ctx),
+                Timer::Route(nid) => self.route_round(nid, at_us, ctx),
                 Timer::LeaveRound => self.leave_round(ctx),
                 Timer::NameConflict => self.name_conflict_due(ctx),
                 Timer::SignedProbe(nid) => self.signed_probe_due(nid, at_us, ctx),

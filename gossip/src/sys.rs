@@ -16,18 +16,47 @@ pub(crate) fn set_receive_buffer(socket: &impl AsRawFd, size_bytes: i32) {
 /// Sets or clears "don't fragment". `IP_PMTUDISC_PROBE` ignores the kernel's path MTU cache, which
 /// forged ICMP messages could poison (ip(7)).
 pub(crate) fn set_dont_fragment(socket: &impl AsRawFd, local: SocketAddr, dont_fragment: bool) {
-    // On failure the kernel keeps its default, ICMP-based discovery.
-    let _ = match local.ip() {
-        IpAddr::V4(_) => {
-            let mode = if dont_fragment { libc::IP_PMTUDISC_PROBE } else { libc::IP_PMTUDISC_DONT };
-            set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, mode)
-        }
-        IpAddr::V6(_) => {
-            let mode =
-                if dont_fragment { libc::IPV6_PMTUDISC_PROBE } else { libc::IPV6_PMTUDISC_DONT };
-            set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, mode)
-        }
-    };
+    let mode = if dont_fragment { libc::IP_PMTUDISC_PROBE } else { libc::IP_PMTUDISC_DONT };
+    // On failure the kernel keeps its default, ICMP-based discovery. The modes of IPv6 have the
+    // same values.
+    if local.is_ipv4() || local.ip().is_unspecified() {
+        let _ = set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, mode);
+    }
+    if local.is_ipv6() {
+        let _ = set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, mode);
+    }
+}
+
+/// Has a wildcard socket send IPv4 multicast on the link of this address.
+pub(crate) fn set_multicast_source(socket: &impl AsRawFd, local: IpAddr) {
+    if let IpAddr::V4(ip) = local {
+        // The option takes an `in_addr`. On failure the routing table chooses the link.
+        let address = i32::from_ne_bytes(ip.octets());
+        let _ = set_option(socket, libc::IPPROTO_IP, libc::IP_MULTICAST_IF, address);
+    }
+}
+
+/// Binds a socket. One for `[::]` also sends and receives IPv4, whatever `net.ipv6.bindv6only`
+/// says.
+pub(crate) fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
+    let fd = udp_socket(addr)?;
+    if addr.is_ipv6() {
+        set_option(&fd, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 0)?;
+    }
+    bind(&fd, addr)?;
+    Ok(UdpSocket::from_std(fd.into()))
+}
+
+fn udp_socket(like: SocketAddr) -> io::Result<OwnedFd> {
+    let family = if like.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
+    let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
+    // SAFETY: no memory is passed.
+    let fd = unsafe { libc::socket(family, kind, 0) };
+    if fd < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor was just opened and nobody else has it.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// Scopes a multicast group to the link of a local address. IPv6 needs the interface index; IPv4
@@ -59,15 +88,7 @@ pub(crate) fn join_group(
     group: SocketAddr,
     local: IpAddr,
 ) -> Result<UdpSocket, (&'static str, io::Error)> {
-    let family = if group.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
-    let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-    // SAFETY: no memory is passed.
-    let fd = unsafe { libc::socket(family, kind, 0) };
-    if fd < 0 {
-        return Err(("socket", io::Error::last_os_error()));
-    }
-    // SAFETY: the descriptor was just opened and nobody else has it.
-    let fd = unsafe { OwnedFd::from_raw_fd(fd) };
+    let fd = udp_socket(group).map_err(|e| ("socket", e))?;
     set_option(&fd, libc::SOL_SOCKET, libc::SO_REUSEADDR, 1).map_err(|e| ("setsockopt", e))?;
     bind(&fd, group).map_err(|e| ("bind", e))?;
     let socket = std::net::UdpSocket::from(fd);

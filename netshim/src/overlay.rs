@@ -21,8 +21,8 @@ use crate::pmtu::PathState;
 use crate::policy::Rules;
 use crate::service::{Table, TableUpdate};
 use crate::session::PEERS_MAX;
-pub use crate::session::PathSignal;
 use crate::session::{Identity, Sessions};
+pub use crate::session::{Nat, PathSignal};
 use crate::{Error, podnet, sys};
 
 mod engine;
@@ -39,6 +39,8 @@ use thread::{DataThread, Parts, SystemRng};
 pub struct Config {
     /// The UDP address to bind; port 0 picks one, see [`Overlay::local_addr`].
     pub bind: SocketAddr,
+    /// This machine's own address, which pods may not reach.
+    pub machine: IpAddr,
     pub static_key: SecretKey,
     pub psk: Psk,
     /// Must increase with every start (a generation on disk, or the wall clock in ms), so that
@@ -78,6 +80,9 @@ pub struct Peer {
     pub public_key: PublicKey,
     /// Where its overlay listens.
     pub endpoint: SocketAddr,
+    /// Its machine's own address, which pods may not reach.
+    pub machine: IpAddr,
+    pub nat: Nat,
     /// Its IPv4 prefix: the only IPv4 sources accepted from it.
     pub prefix4: Option<Prefix4>,
     /// Its IPv6 prefix: the only IPv6 sources accepted from it.
@@ -137,6 +142,8 @@ struct SharedStatus {
     narrow: Mutex<BTreeMap<SocketAddr, PathState>>,
     /// At most one of each kind for a peer.
     signals: Mutex<BTreeSet<(PublicKey, PathSignal)>>,
+    /// The peers that have answered a ping.
+    answered: Mutex<BTreeSet<PublicKey>>,
 }
 
 /// The inputs of the routing table, kept because peers and own prefixes change separately.
@@ -168,6 +175,7 @@ impl Overlay {
             up: Mutex::default(),
             narrow: Mutex::default(),
             signals: Mutex::default(),
+            answered: Mutex::default(),
         });
 
         let public_key = config.static_key.public_key();
@@ -321,9 +329,18 @@ impl Overlay {
 
     /// Probes a peer's port. The answer is in [`Overlay::signals`].
     pub fn ping(&self, name: &str) {
-        let key = self.list().peers.iter().find(|peer| peer.name == name).map(|it| it.public_key);
         // A probe that cannot be sent counts as lost.
-        let _ = key.map(|key| self.send(Command::Ping(key)));
+        let _ = self.key_of(name).map(|key| self.send(Command::Ping(key)));
+    }
+
+    /// Whether a peer has answered a ping since the last call.
+    pub fn take_answer(&self, name: &str) -> bool {
+        let key = self.key_of(name);
+        self.shared.answered.lock().is_ok_and(|mut all| key.is_some_and(|key| all.remove(&key)))
+    }
+
+    fn key_of(&self, name: &str) -> Option<PublicKey> {
+        self.list().peers.iter().find(|peer| peer.name == name).map(|it| it.public_key)
     }
 
     /// Takes the news about the paths to peers.
@@ -462,7 +479,7 @@ fn check(config: &Config) -> Result<OwnPrefixes, Error> {
     }
     Ok(OwnPrefixes {
         range4: config.range4,
-        machine: config.bind.ip(),
+        machine: config.machine,
         prefix4: config.prefix4,
         prefix6: config.prefix6,
         overlay6: config.overlay6,
@@ -473,7 +490,7 @@ fn check(config: &Config) -> Result<OwnPrefixes, Error> {
 /// Binds and tunes the socket, and returns whether segmentation offload is available.
 fn open_socket(config: &Config) -> Result<(UdpSocket, bool), Error> {
     let bind_error = |errno| Error::Bind { addr: config.bind, errno };
-    let udp = UdpSocket::bind(config.bind).map_err(bind_error)?;
+    let udp = sys::bind_udp(config.bind).map_err(bind_error)?;
     udp.set_nonblocking(true).map_err(bind_error)?;
     for (force, plain) in
         [(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF), (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)]
@@ -485,12 +502,12 @@ fn open_socket(config: &Config) -> Result<(UdpSocket, bool), Error> {
         }
     }
     // Never fragment; and never believe an unauthenticated "packet too big".
-    let (level, option) = if config.bind.is_ipv4() {
-        (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER)
-    } else {
-        (libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER)
-    };
-    let _ = sys::set_option(&udp, level, option, libc::IP_PMTUDISC_PROBE);
+    for (level, option) in
+        [(libc::IPPROTO_IP, libc::IP_MTU_DISCOVER), (libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER)]
+    {
+        // An IPv4 socket refuses the second.
+        let _ = sys::set_option(&udp, level, option, libc::IP_PMTUDISC_PROBE);
+    }
     if config.gso == Gso::Off {
         return Ok((udp, false));
     }

@@ -77,6 +77,8 @@ pub struct Rules {
     pub host_clients: Vec<Ipv4Addr>,
     /// The local pods that may connect to their node's API, each with the address of that.
     pub api_clients: Vec<(IpAddr, SocketAddr)>,
+    /// The port of the API, if other nodes may connect to it at the gateway address.
+    pub overlay_api_port: Option<u16>,
     /// Where an ingress listens, of the addresses of machines that pods otherwise may not reach.
     pub ingress: Arc<BTreeSet<(IpAddr, u16)>>,
 }
@@ -168,6 +170,10 @@ impl Policy {
 
     pub(crate) fn is_host_client(&self, pod: IpAddr) -> bool {
         self.rules.host_clients.iter().any(|client| *client == pod)
+    }
+
+    pub(crate) fn is_overlay_api(&self, port: u16) -> bool {
+        self.rules.overlay_api_port == Some(port)
     }
 
     pub(crate) fn is_for_api(&self, inner: &Inner) -> bool {

@@ -410,7 +410,7 @@ impl Services {
             self.silent.get(&peer).is_some_and(|since_us| now_us >= *since_us + SILENT_US)
         };
         let mut best: Vec<(Backend, End)> = Vec::new();
-        let mut rank = u8::MAX;
+        let mut rank = u16::MAX;
         let (local, remote) = (self.table.services.get(&service), self.remote.get(&service));
         let service = local.or(remote)?;
         let backends = local.into_iter().chain(remote).flat_map(|service| service.backends.iter());
@@ -422,7 +422,7 @@ impl Services {
                 + 8 * readiness;
             // A session must find its replica through every node.
             let distance = if affinity.is_some() { 0 } else { backend.distance.min(FAR) };
-            let mine = doubt * (FAR + 1) + distance;
+            let mine = u16::from_be_bytes([doubt, distance]);
             if mine < rank {
                 best.clear();
                 rank = mine;

@@ -59,6 +59,8 @@ pub(crate) const GIVE_UP_US: u64 = 30_000_000;
 pub(crate) const KEEPALIVE_US: u64 = 300_000;
 /// After sending data and receiving nothing for this long, the peer may have lost the session.
 pub(crate) const UNANSWERED_US: u64 = 1_000_000;
+/// Behind NAT, a peer that has been silent for this long gets a keepalive, which it answers.
+pub(crate) const NAT_KEEPALIVE_US: u64 = 2_000_000;
 /// Packets held for one peer while its session comes up; the oldest is dropped for a new one.
 pub(crate) const PENDING_MAX: usize = 64;
 /// The handshake rate limit over all senders. Further ones are dropped or must present a cookie.
@@ -115,11 +117,23 @@ pub(crate) enum SealError {
     Impossible,
 }
 
+/// The address translation between this node and a peer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Nat {
+    /// The peer is behind NAT, so packets go to the source of its last one.
+    pub follows_peer: bool,
+    /// This node is behind NAT, so it keeps a session open for the peer.
+    pub keeps_open: bool,
+}
+
 struct Peer {
     key: PublicKey,
     endpoint: SocketAddr,
     /// The source of its latest authentic packet, if sessions roam.
     roamed: Option<SocketAddr>,
+    nat: Nat,
+    /// When its latest authentic packet arrived.
+    heard_us: u64,
     macs: MacKeys,
     current: Option<Box<Session>>,
     previous: Option<Box<Session>>,
@@ -137,6 +151,15 @@ struct Peer {
     /// The time of the oldest received data that has not been replied to.
     owed_since_us: Option<u64>,
     armed_us: Option<u64>,
+}
+
+impl Peer {
+    /// When the router's mapping is renewed, unless an answer is awaited anyway.
+    fn keepalive_due_us(&self) -> Option<u64> {
+        let is_idle = self.attempt.is_none() && self.unanswered_since_us.is_none();
+        let due_us = self.current.as_ref().map_or(0, |_| self.heard_us + NAT_KEEPALIVE_US);
+        (self.nat.keeps_open && is_idle).then_some(due_us)
+    }
 }
 
 struct Attempt {
@@ -170,7 +193,8 @@ pub(crate) struct Sessions {
     cookies: CookieJar,
     bucket: Bucket,
     sequence: u64,
-    /// Whether data follows a peer to the address that it sends from, as NAT between sites needs.
+    /// Whether data follows every peer to the address that it sends from, as NAT between sites
+    /// needs. Handshakes still go to the listed one.
     pub(crate) roaming: bool,
 }
 
@@ -213,13 +237,22 @@ impl Sessions {
                 }
                 let id =
                     self.by_key.get(key).copied().or_else(|| self.add_peer(*key, *endpoint))?;
-                if let Some(peer) = self.peer_mut(id) {
+                if let Some(peer) = self.peer_mut(id).filter(|peer| peer.endpoint != *endpoint) {
                     peer.endpoint = *endpoint;
+                    peer.roamed.take_if(|roamed| roamed.ip() != endpoint.ip());
                 }
                 self.by_endpoint.insert(*endpoint, id);
                 Some(id)
             })
             .collect()
+    }
+
+    pub(crate) fn set_nat(&mut self, now_us: u64, id: PeerId, nat: Nat) {
+        if let Some(peer) = self.peer_mut(id).filter(|peer| peer.nat != nat) {
+            peer.nat = nat;
+            peer.roamed.take_if(|_| !nat.follows_peer);
+            self.arm(id, now_us);
+        }
     }
 
     /// Where a peer listens.
@@ -345,6 +378,14 @@ impl Sessions {
             self.send_keepalive(now_us, id, out);
         }
         let Some(peer) = self.peer_mut(id) else { return };
+        if peer.keepalive_due_us().is_some_and(|due_us| due_us <= now_us) {
+            peer.nudged |= peer.current.is_none();
+            if !peer.nudged {
+                peer.unanswered_since_us = Some(now_us);
+                self.send_keepalive(now_us, id, out);
+            }
+        }
+        let Some(peer) = self.peer_mut(id) else { return };
         let nudged = std::mem::take(&mut peer.nudged);
         let unanswered =
             nudged || peer.unanswered_since_us.is_some_and(|s| now_us >= s + UNANSWERED_US);
@@ -381,6 +422,7 @@ impl Sessions {
             peer.owed_since_us.map(|s| s + KEEPALIVE_US),
             // During a handshake, its retries set the deadline instead.
             peer.unanswered_since_us.filter(|_| peer.attempt.is_none()).map(|s| s + UNANSWERED_US),
+            peer.keepalive_due_us(),
             expiry,
         ];
         if let Some(at) = waits.into_iter().flatten().min() {
@@ -436,6 +478,8 @@ impl Sessions {
             key,
             endpoint,
             roamed: None,
+            nat: Nat::default(),
+            heard_us: 0,
             macs: MacKeys::new(&self.me.psk, &key),
             current: None,
             previous: None,

@@ -206,6 +206,22 @@ pub(crate) fn set_nonblocking(fd: BorrowedFd<'_>) -> io::Result<()> {
     check(unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_SETFL, flags | libc::O_NONBLOCK) }).map(drop)
 }
 
+/// Binds a UDP socket. One for `[::]` also serves IPv4, whatever `net.ipv6.bindv6only` says.
+pub(crate) fn bind_udp(addr: SocketAddr) -> io::Result<std::net::UdpSocket> {
+    let family = if addr.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
+    // SAFETY: no pointers.
+    let fd = check(unsafe { libc::socket(family, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) })?;
+    // SAFETY: the fd is new and ours.
+    let socket = unsafe { OwnedFd::from_raw_fd(fd) };
+    if addr.is_ipv6() {
+        set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 0)?;
+    }
+    let RawAddr { storage, len } = RawAddr::new(addr);
+    // SAFETY: the address has the length that is given, and outlives the call.
+    check(unsafe { libc::bind(fd, std::ptr::from_ref(&storage).cast(), len) })?;
+    Ok(socket.into())
+}
+
 /// Sets a boolean or integer socket option.
 pub(crate) fn set_option(
     fd: &impl AsRawFd,

@@ -9,12 +9,16 @@
 //!
 //! Of several rollout records, a reader uses that of the node that it considers the coordinator.
 
+mod reach;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use compact::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub(crate) use self::reach::are_direct;
+pub use self::reach::{NEIGHBOURS_MAX, Reach};
 use crate::image_set::ImageSet;
 use crate::{hash, tags::tagged};
 
@@ -127,7 +131,8 @@ tagged! {
         68 => no_copies: u8,
         /// Its part in each of the flock's floating addresses.
         69 => floating: BTreeMap<IpAddr, FloatingReport>,
-        /// The IPv6 addresses of its machine, while pods may use IPv6 outside the flock.
+        /// The IPv6 addresses of its machine, while pods may use IPv6 outside the flock, or it has
+        /// further addresses.
         70 => addresses6: Vec<Ipv6Addr>,
         /// The id of its boot image's contents.
         71 => build: String,
@@ -164,6 +169,7 @@ tagged! {
         86 => ingress_ports: Vec<u16>,
         /// By replica set, when it last compared its copy with the other one.
         87 => compared_ms: BTreeMap<u64, u64>,
+        88 => reach: Reach,
     }
 }
 

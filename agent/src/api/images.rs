@@ -277,7 +277,9 @@ pub(super) async fn hand_on(
             Ok((_, length)) => length >= CHAIN_BYTES_MIN,
             Err(_) => shared.store.arriving(&blob.digest).is_some(),
         };
-        if worth {
+        // The next requester connects to that address.
+        let name = peer.name.clone();
+        if worth && shared.core.read(move |it: &Cluster| it.is_direct(&name)).await? {
             let link = Link { node: peer.name.clone(), addr };
             let mut chains = shared.uploads.chains.lock().unwrap_or_else(PoisonError::into_inner);
             let ask = chains.join(&blob.digest, link, Instant::now());

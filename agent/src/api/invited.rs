@@ -1,9 +1,11 @@
 //! The routes for machines that have an invite but no certificate.
 
 use std::io::Read as _;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use axum::extract::{Path, State};
+use axum::Extension;
+use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Json, Response};
 use client::ErrorCode;
@@ -23,6 +25,18 @@ const SCRIPT: &str = include_str!("invited.sh");
 const CHUNK_BYTES: usize = 256 * 1024;
 /// If the new key is not on disk by then, the machine is not admitted.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Long enough for a lost SYN.
+const CALLBACK_TIMEOUT: Duration = Duration::from_millis(1_800);
+
+/// The address of a caller without a certificate.
+#[derive(Clone, Copy)]
+pub(super) struct Invitee(pub(super) IpAddr);
+
+#[derive(serde::Deserialize)]
+pub(super) struct Own {
+    /// The address from which the machine sends.
+    address: Option<IpAddr>,
+}
 
 async fn check(shared: &ServerState, ticket: String) -> Result<(), ApiError> {
     let invited =
@@ -107,9 +121,18 @@ pub(super) async fn quelead(
 pub(super) async fn admit(
     State(shared): State<ServerState>,
     Path(ticket): Path<String>,
+    Query(Own { address }): Query<Own>,
+    from: Option<Extension<Invitee>>,
 ) -> Answer<Admission> {
     let admitted = shared.core.command(Admit { ticket }).await?;
-    let (admission, durable) = admitted?;
+    let (mut admission, durable) = admitted?;
+    let seen = from.map(|Extension(Invitee(ip))| ip);
+    admission.seen = seen.filter(|seen| address.is_some_and(|own| own != *seen));
+    if let Some(ip) = admission.seen {
+        // The machine listens, and so learns whether NAT forwards that address to it.
+        let call = tokio::net::TcpStream::connect((ip, client::API_PORT));
+        let _ = tokio::time::timeout(CALLBACK_TIMEOUT, call).await;
+    }
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {
         Ok(Ok(())) => Ok(Json(admission)),
         _ => Err(ApiError(

@@ -20,6 +20,7 @@ mod lookup;
 mod machine;
 mod metrics;
 mod net;
+mod net_check;
 mod netboot;
 mod pod_list;
 mod pods;

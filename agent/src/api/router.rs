@@ -15,8 +15,8 @@ use sched::spec::BuildFeature;
 
 use super::{
     access, apps, disks, events, files, images, invited, keys, lookup, machine, metrics, net,
-    netboot, pod_list, pods, programs, pulls, records, relay, restore, shares, site_copies, usage,
-    volumes, watch,
+    net_check, netboot, pod_list, pods, programs, pulls, records, relay, restore, shares,
+    site_copies, usage, volumes, watch,
 };
 use crate::error::ApiError;
 use crate::features::{self, BootServer, Ingress, Storage};
@@ -147,6 +147,8 @@ fn handler(route: Route) -> Option<BoxHandler> {
         Route::RotateKeys => boxed(keys::step),
         Route::Relay => boxed(relay::relay),
         Route::NetPeers => boxed(net::peers),
+        Route::NetCheck => boxed(net_check::check),
+        Route::NetSeeds => boxed(net_check::contact),
         Route::NetFlows => boxed(net::flows),
         Route::NetTrace => boxed(net::trace),
         Route::Sites => boxed(net::sites),

@@ -20,6 +20,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
 use hyper_util::service::TowerToHyperService;
 use identity::tls::{self, Caller};
+use netshim::podnet::HostNetwork;
 use nix::sys::socket::{setsockopt, sockopt};
 use quelea_http::Stream;
 use rustls::{ClientConfig, ServerConfig};
@@ -29,11 +30,13 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::server::TlsStream;
 
+use super::invited::Invitee;
 use super::limiter::{Bounds, BusyGuard, Limiter, Permit};
 use super::revocable::Revocable;
 use super::router;
 use crate::boxed;
 use crate::error::ApiError;
+use crate::node::Network;
 use crate::state::ServerState;
 
 /// Authenticated connections from the network; an idle one is evicted for a new one.
@@ -122,7 +125,7 @@ async fn serve_local(listener: UnixListener, owner: u32, app: Router) {
             continue;
         }
         let permit = limiter.wait(IpAddr::from(Ipv4Addr::UNSPECIFIED)).await;
-        boxed::spawn(serve_caller(stream, app.clone(), Some(Caller::Root), permit));
+        boxed::spawn(serve_caller(stream, app.clone(), Ok(Caller::Root), permit));
     }
 }
 
@@ -156,15 +159,50 @@ async fn serve_network(
     };
     let api = server(api, app, router::invitees(shared.clone()));
     let votes = server(Handle::current(), router::voters(shared.clone()), Router::new());
-    let unproven = Limiter::new(HANDSHAKES);
+    let (servers, unproven) = ([api, votes], Arc::new(Limiter::new(HANDSHAKES)));
+    // A wildcard covers the overlay's address too.
+    let is_covered = listener.local_addr().is_ok_and(|addr| addr.ip().is_unspecified());
+    boxed::spawn(serve_overlay(shared, is_covered, unproven.clone(), servers.clone()));
+    accept(listener, &unproven, &servers).await;
+}
+
+/// Serves the nodes from which NAT hides this one.
+async fn serve_overlay(
+    shared: ServerState,
+    is_covered: bool,
+    unproven: Arc<Limiter>,
+    servers: [Arc<Server>; 2],
+) {
+    let Ok(mut wanted) = shared.core.patient().read(Network::overlay_api).await else { return };
+    let firewall = HostNetwork::default();
+    loop {
+        let addr = *wanted.borrow_and_update();
+        firewall.set_overlay_api(addr);
+        let serve = async {
+            match addr.filter(|_| !is_covered).map(listen) {
+                Some(Ok(listener)) => accept(listener, &unproven, &servers).await,
+                // `mesh0` may be under repair. Peers report a port that stays closed.
+                Some(Err(_)) => tokio::time::sleep(10 * ACCEPT_PAUSE).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            changed = wanted.changed() => if changed.is_err() { return },
+            () = serve => {}
+        }
+    }
+}
+
+async fn accept(listener: TcpListener, unproven: &Limiter, servers: &[Arc<Server>; 2]) {
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
         // A handshake can always be evicted, so this does not fail.
-        let Some(permit) = unproven.enter(from.ip().to_canonical()) else { continue };
-        boxed::spawn(hand_over(stream, from, permit, [api.clone(), votes.clone()]));
+        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+        let Some(permit) = unproven.enter(from.ip()) else { continue };
+        boxed::spawn(hand_over(stream, from, permit, servers.clone()));
     }
 }
 
@@ -214,10 +252,10 @@ impl Server {
         let Ok(Some((stream, caller))) = proven else { return };
         let stream = Revocable::new(stream, caller.as_ref(), &self.trust);
         let (app, limiter) = if caller.is_some() { &self.members } else { &self.invitees };
-        match tokio::time::timeout(SLOT_TIMEOUT, limiter.wait(from.ip().to_canonical())).await {
+        match tokio::time::timeout(SLOT_TIMEOUT, limiter.wait(from.ip())).await {
             Ok(permit) => {
                 drop(slot);
-                serve_caller(stream, app.clone(), caller, permit).await;
+                serve_caller(stream, app.clone(), caller.ok_or(Invitee(from.ip())), permit).await;
             }
             Err(_) => {
                 let refused = connection(stream, Router::new().fallback(overloaded));
@@ -272,14 +310,15 @@ async fn overloaded() -> ApiError {
 async fn serve_caller(
     stream: impl Stream,
     app: Router,
-    caller: Option<Caller>,
+    caller: Result<Caller, Invitee>,
     Permit { evicted, slot }: Permit,
 ) {
     let app = TowerToHyperService::new(app);
     let slot = Arc::new(slot);
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
-        if let Some(caller) = &caller {
-            request.extensions_mut().insert(caller.clone());
+        match &caller {
+            Ok(caller) => drop(request.extensions_mut().insert(caller.clone())),
+            Err(invitee) => drop(request.extensions_mut().insert(*invitee)),
         }
         let busy = BusyGuard::new(slot.clone());
         let answer =
@@ -389,6 +428,9 @@ fn listen(addr: SocketAddr) -> std::io::Result<TcpListener> {
     // An earlier agent's connections may linger.
     socket.set_reuseaddr(true)?;
     setsockopt(&socket, sockopt::TcpMaxSeg, &SEGMENT_MAX_BYTES)?;
+    if addr.is_ipv6() {
+        setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
+    }
     socket.bind(addr)?;
     socket.listen(BACKLOG)
 }

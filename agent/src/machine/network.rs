@@ -191,8 +191,7 @@ pub(crate) fn peers(cluster: &Cluster) -> (IpAddr, Vec<SocketAddr>) {
         .gossip()
         .members()
         .filter(|it| *it.name != *name && it.state != gossip::State::Left);
-    let mut peers =
-        Vec::from_iter(others.filter_map(|it| cluster.nodes.get(&*it.name)?.api.parse().ok()));
+    let mut peers = Vec::from_iter(others.filter_map(|it| cluster.api_of(&it.name).ok()));
     if peers.is_empty() {
         let seeds = config.join.iter().filter(|seed| seed.ip() != config.address);
         peers.extend(seeds.map(|seed| SocketAddr::new(seed.ip(), config.ports.api)));

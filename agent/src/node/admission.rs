@@ -219,7 +219,7 @@ pub(super) fn admit(
     let join = cluster.seeds();
     out.event(format!("node/{name}"), Event::NodeAdmitted { node: name.clone() });
     let given = Adopt { name, labels, join, files };
-    Ok((Admission { half: hex::encode(&invite.half), given }, durable))
+    Ok((Admission { half: hex::encode(&invite.half), given, seen: None }, durable))
 }
 
 /// The change that a record makes, for the audit log; `None` if it is stored already.

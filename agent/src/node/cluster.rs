@@ -57,7 +57,7 @@ pub(super) struct NodeChange {
     /// volumes.
     pub(super) placement: bool,
     pub(super) maintenance: bool,
-    /// The address of its overlay socket.
+    /// The address of its overlay socket, or the way there.
     pub(super) overlay: bool,
 }
 
@@ -321,7 +321,8 @@ impl Cluster {
                 && (name != self.config.name || old.replicas.keys().eq(record.replicas.keys()))
         };
         let placement = maintenance || !old.is_some_and(same);
-        let overlay = old.is_none_or(|old| old.overlay != record.overlay);
+        let overlay =
+            old.is_none_or(|old| old.overlay != record.overlay || old.reach != record.reach);
         let shared = self.sched.record_of(name).filter(|shared| ***shared == record).cloned();
         self.nodes.insert(name.to_owned(), shared.unwrap_or_else(|| record.into()));
         Some(NodeChange { placement, maintenance, overlay })
@@ -504,7 +505,7 @@ impl Cluster {
         let others = members.filter(|m| m.state.is_live() && *m.name != *self.config.name);
         let mut near: Vec<(u32, String, SocketAddr)> = others
             .filter_map(|m| {
-                let api = self.nodes.get(&*m.name)?.api.parse().ok()?;
+                let api = self.api_of(&m.name).ok()?;
                 Some((super::network::paths::api_distance(m, self), m.name.to_string(), api))
             })
             .collect();
@@ -512,7 +513,7 @@ impl Cluster {
         near.into_iter().take(HOLDERS_MAX).map(|(_, name, addr)| (name, addr)).collect()
     }
 
-    /// The API address of a node.
+    /// The address at which this node reaches a node's API.
     ///
     /// # Errors
     /// The node is unknown or has published no address.
@@ -524,7 +525,7 @@ impl Cluster {
         let record = self.nodes.get(name).filter(|_| member);
         let record = record
             .ok_or_else(|| Error::NodeNotFound { asked: self.name().into(), node: name.into() })?;
-        record.api.parse().map_err(|_| Error::NoApiAddress { node: name.into() })
+        self.api_route(name, record).ok_or_else(|| Error::NoApiAddress { node: name.into() })
     }
 
     /// Nodes whose builds predate spec levels, as a list for a message; `None` if there are none.

@@ -101,6 +101,9 @@ commands! { n:
     /// Passes a measurement on to the app's autoscaler.
     ReportLoad { app: AppKey, load: Load } -> ()
         = n.cluster.step_sched(Input::Load { namespace: &app.0, app: &app.1, load }, &mut n.out);
+    /// Greets these gossip addresses, now and until a member has one.
+    ContactSeeds { seeds: Vec<std::net::SocketAddr> } -> ()
+        = n.cluster.step_gossip(gossip::Input::Join(seeds), &mut n.out);
     TiebreakerReplied {} -> () = n.cluster.step_sched(Input::TiebreakerReplied, &mut n.out);
     /// The CDI specs have changed.
     SetDevices { inventory: Inventory } -> () = n.pods.host.set_devices(inventory, &mut n.out);

@@ -29,6 +29,7 @@ fn of_gossip(event: &gossip::Event) {
                  incarnation={incarnation} rtt_us={rtt_us}"
             );
         }
+        Event::Route { name } => debug!("members: the route to {name} has changed"),
         Event::Reachable { name } => debug!("members: {name} has answered a direct probe"),
         Event::Unreachable { name } => debug!("members: {name} has not answered a direct probe"),
         Event::Stalled { stall_us } => {

@@ -79,7 +79,8 @@ impl Node {
         let sources = super::pods::Sources {
             values: values::resolve(&claim.spec, cluster)?,
             network_volumes: cluster.network_volumes_of(&claim.spec, claim.record.slot)?,
-            task: self.backups.mounts_for(&claim.record),
+            task: super::services::bgp::mounts_for(&claim.record, cluster)
+                .unwrap_or_else(|| self.backups.mounts_for(&claim.record)),
         };
         let addr = network.allocate_address(cluster)?;
         let epoch = volumes.claim(&claim, cluster, pods, out);
@@ -191,6 +192,7 @@ impl Node {
                 }
                 if name == cluster.name() {
                     machine.restore_availability(cluster, out);
+                    network.offer_api(cluster, out);
                 }
             }
             Some(Key::Claim(node, _)) => {
@@ -224,6 +226,10 @@ impl Shell for Node {
         self.cluster.gossip()
     }
 
+    fn node_record(&self, name: &str) -> Option<std::sync::Arc<sched::NodeRecord>> {
+        self.cluster.nodes.get(name).cloned()
+    }
+
     fn feed_gossip(&mut self, input: gossip::Input<'_>) {
         self.cluster.step_gossip(input, &mut self.out);
     }
@@ -246,7 +252,11 @@ impl Shell for Node {
                 network.member_changed(member, cluster);
                 pods.peers_changed();
                 services.member_changed(member, cluster);
+                if cluster.gossip().route(&member.name).is_some_and(|it| it.is_behind_nat) {
+                    network.peers_changed();
+                }
             }
+            gossip::Event::Route { .. } => network.route_changed(out),
             gossip::Event::Forgotten { name } => {
                 super::volumes::inherit_bindings(name, cluster, out)
             }

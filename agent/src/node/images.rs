@@ -319,7 +319,7 @@ fn pullers(
     let members = cluster.gossip().members().filter(|member| member.state.is_live());
     let others = members.filter(|member| *member.name != *cluster.config.name);
     let others = others.filter_map(|member| {
-        let api = cluster.nodes.get(&*member.name)?.api.parse().ok()?;
+        let api = cluster.api_of(&member.name).ok()?;
         Some((member.name.to_string(), Some(api)))
     });
     let all = others.chain([(cluster.config.name.clone(), None)]).collect();
@@ -336,7 +336,7 @@ fn holders(digest: &str, cluster: &Cluster) -> Vec<(String, SocketAddr)> {
             let record = cluster.nodes.get(&*member.name)?;
             let unsure = !record.has_image(digest);
             let may = !unsure || record.may_have_more_images();
-            let api = record.api.parse().ok().filter(|_| may)?;
+            let api = may.then(|| cluster.api_route(&member.name, record))??;
             // In a large flock most have not been measured, and not all nodes should ask the same.
             let distance = (
                 super::network::paths::api_distance(member, cluster),

@@ -308,6 +308,7 @@ impl Node {
         let Self { cluster, network, pods, usage, images, volumes, machine, out, .. } = self;
         network.check_paths(out);
         network.review_paths(cluster, out);
+        network.review_distances(cluster, out);
         if !machine.in_maintenance() && cluster.has_joined() {
             images.tick(now_us, cluster, out);
         }
@@ -348,7 +349,7 @@ impl Node {
         self.out.mark_record_published();
         let mut record = self.cluster.own_record();
         self.machine.describe(&self.cluster.config, &mut record);
-        self.network.describe(&self.cluster.config, &mut record);
+        self.network.describe(&self.cluster, &mut record);
         record.probes = (!self.machine.in_maintenance()).then(Vec::new);
         self.pods.host.describe(&mut record);
         self.images.describe(&self.cluster, &mut record);
@@ -360,6 +361,7 @@ impl Node {
         }
         self.replicas.describe(&self.cluster, &mut record, &mut self.out);
         self.services.describe(&mut record);
+        services::bgp::describe(&self.cluster, &mut record);
         (record.condition_reasons, record.conditions) = self.out.conditions().unzip();
         self.cluster.publish(record, &mut self.out);
     }

@@ -3,6 +3,7 @@
 mod addresses;
 mod host;
 pub(super) mod paths;
+mod routes;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -61,6 +62,9 @@ pub(crate) struct Network {
     host_watch: Option<host::Watch>,
     host_addresses: host::Addresses,
     paths: paths::Paths,
+    /// See [`Network::farness`].
+    far_nodes: BTreeMap<String, u8>,
+    overlay_api: tokio::sync::watch::Sender<Option<SocketAddr>>,
 }
 
 impl Network {
@@ -84,6 +88,8 @@ impl Network {
             restarting: BTreeMap::new(),
             host_watch: None,
             paths: paths::Paths::default(),
+            far_nodes: BTreeMap::new(),
+            overlay_api: tokio::sync::watch::Sender::default(),
             host_addresses: host::Addresses::watch()
                 .context("cannot start the thread that reads the host addresses")?,
         })
@@ -108,15 +114,16 @@ impl Network {
         Ok(overlay_config(bind, key, credentials, &self.ipam))
     }
 
-    pub(super) fn describe(&self, config: &NodeConfig, record: &mut NodeRecord) {
+    pub(super) fn describe(&self, cluster: &Cluster, record: &mut NodeRecord) {
         // Without addresses no pod can run here.
         if self.addresses.is_some() {
-            record.pods = config.capacity.pods.unwrap_or(PODS_MAX).min(PODS_MAX);
+            record.pods = cluster.config.capacity.pods.unwrap_or(PODS_MAX).min(PODS_MAX);
         }
         record.v4_prefix = self.ipam.prefix4().map(|prefix| prefix.to_string()).unwrap_or_default();
         record.v6_prefix = self.ipam.prefix6().to_string();
         record.addresses = self.host_addresses().to_vec();
         record.addresses6 = self.host_addresses6().to_vec();
+        record.reach = self.reach(cluster);
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
@@ -262,11 +269,14 @@ impl Network {
         let me = &cluster.config.name;
         let peers =
             cluster.nodes.iter().filter(|(name, _)| *name != me).filter_map(|(name, record)| {
-                let endpoint: SocketAddr = record.overlay.parse().ok()?;
+                let listed: SocketAddr = record.overlay.parse().ok()?;
+                let (endpoint, nat) =
+                    (cluster.routed(name, listed), cluster.nat_towards(name, record));
                 let certified = cluster.trust.node(name)?.overlay;
                 let public_key = PublicKey(certified.as_slice().try_into().ok()?);
                 let (prefix4, prefix6) = self.ipam.prefixes_of(name);
-                Some(Peer { name: name.clone(), public_key, endpoint, prefix4, prefix6 })
+                let (name, machine) = (name.clone(), listed.ip());
+                Some(Peer { name, public_key, endpoint, machine, nat, prefix4, prefix6 })
             });
         let result = self.overlay.set_peers(peers.collect());
         match result {
@@ -299,11 +309,13 @@ fn open_overlay(
     credentials: &Credentials,
     ipam: &Ipam,
 ) -> anyhow::Result<Overlay> {
-    let (key, bind) = (SecretKey::from_bytes(credentials.overlay_key()?), config.overlay_addr());
-    let overlay =
-        Overlay::spawn(overlay_config(bind, key, credentials, ipam)).with_context(|| {
-            format!("the overlay cannot use UDP {bind}: is another agent running on this machine?")
-        })?;
+    let key = SecretKey::from_bytes(credentials.overlay_key()?);
+    let bind = config.listen_addr(config.overlay_addr());
+    let settings =
+        Config { machine: config.address, ..overlay_config(bind, key, credentials, ipam) };
+    let overlay = Overlay::spawn(settings).with_context(|| {
+        format!("the overlay cannot use UDP {bind}: is another agent running on this machine?")
+    })?;
     // The run directory lives as long as pods do, so their connections survive the agent.
     let path = config.run.join("flows");
     let file = fs::File::options().create(true).read(true).write(true).truncate(false).open(&path);
@@ -329,6 +341,7 @@ fn overlay_config(
 ) -> Config {
     Config {
         bind,
+        machine: bind.ip(),
         static_key: key,
         psk: Psk::from_bytes(credentials.derive("overlay")),
         // Must grow with every start. If the clock went back, handshakes are refused until it has

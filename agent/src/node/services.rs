@@ -2,6 +2,7 @@
 //! All of it is derived from the cluster's records, and updated for the apps that have changed.
 
 mod backlog;
+pub(super) mod bgp;
 pub(super) mod conflicts;
 mod directory;
 mod floating;
@@ -338,6 +339,7 @@ impl Services {
         let rules = is_last.then(|| Rules {
             host_clients: super::pods::host_network::host_clients(pods),
             api_clients: super::pods::host_network::api_clients(pods, cluster),
+            overlay_api_port: network.overlay_api().borrow().map(|addr| addr.port()),
             ingress: self.ingress.endpoints(cluster),
             ..policy.rules(&self.shelf.get(), cluster, network)
         });

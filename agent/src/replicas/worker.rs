@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -39,8 +39,8 @@ pub(super) enum Mail {
     Stop,
 }
 
-/// The API addresses of this node, the peers and the candidates.
-type Addresses = BTreeMap<String, SocketAddr>;
+/// Of this node, the peers and the candidates: each one's own address, and the way to its API.
+type Addresses = BTreeMap<String, (IpAddr, SocketAddr)>;
 
 struct Worker<'a> {
     host: &'a Host,
@@ -106,7 +106,9 @@ pub(super) fn run(
 fn addresses_of(cluster: &Cluster, FlockView { peers, nodes, .. }: &FlockView) -> Addresses {
     let names = peers.iter().map(|peer| &peer.node).chain(&nodes.copies).chain(&nodes.witnesses);
     let names = names.map(String::as_str).chain([cluster.name()]);
-    names.filter_map(|name| Some((name.to_owned(), cluster.api_of(name).ok()?))).collect()
+    let of =
+        |name: &str| Some((cluster.gossip().member(name)?.addr.ip(), cluster.api_of(name).ok()?));
+    names.filter_map(|name| Some((name.to_owned(), of(name)?))).collect()
 }
 
 impl Worker<'_> {
@@ -117,7 +119,7 @@ impl Worker<'_> {
     /// The addresses of this copy and of the other one.
     fn addresses(&self, replica: &Replica) -> Option<(SocketAddr, SocketAddr)> {
         let address = |member: &replication::Member| {
-            Some(SocketAddr::new(self.addresses.get(&member.node)?.ip(), member.port))
+            Some(SocketAddr::new(self.addresses.get(&member.node)?.0, member.port))
         };
         let me = replica.me();
         address(me).zip(address(&replica.layout().peer_of(me)?.member))
@@ -125,7 +127,7 @@ impl Worker<'_> {
 
     fn endpoint(&self, node: String) -> Option<Endpoint> {
         Some(Endpoint::Https {
-            addr: *self.addresses.get(&node)?,
+            addr: self.addresses.get(&node)?.1,
             node,
             tls: self.host.tls.clone(),
         })

@@ -112,6 +112,10 @@ impl Shell for FakePeer {
         self.driver.gossip()
     }
 
+    fn node_record(&self, name: &str) -> Option<std::sync::Arc<sched::NodeRecord>> {
+        self.sched.record_of(name).cloned()
+    }
+
     fn feed_gossip(&mut self, input: gossip::Input<'_>) {
         let mut events = Vec::new();
         self.driver.input(self.clock.now_us(), input, &mut events).unwrap();

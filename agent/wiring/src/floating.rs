@@ -11,6 +11,7 @@
 //! and of two that hear each other the one of lower rank yields. A holder is never replaced by an
 //! equally good node, because each move resets the open connections.
 
+pub mod anycast;
 #[cfg(test)]
 mod tests;
 

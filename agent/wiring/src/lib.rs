@@ -17,6 +17,7 @@ pub mod floating;
 pub mod hosts;
 pub mod images;
 pub mod ports;
+pub mod routes;
 pub mod shutdown;
 
 use std::sync::Arc;
@@ -40,6 +41,8 @@ pub const AWAY_US: u64 = 3_000_000;
 /// The IO and the state around the cores.
 pub trait Shell {
     fn gossip(&self) -> &Gossip;
+    /// A node's record, as the scheduler has decoded it.
+    fn node_record(&self, name: &str) -> Option<Arc<sched::NodeRecord>>;
     /// Steps the gossip core. Its events go to [`gossip_event`] in order, after this call has
     /// returned.
     fn feed_gossip(&mut self, input: gossip::Input<'_>);
@@ -312,10 +315,13 @@ fn record_changed(shell: &mut impl Shell, record: &Record) {
     let (key, body) = (record.key.as_ref(), record.body.as_deref());
     match Key::parse(key) {
         Some(Key::App(namespace, app)) => app_changed(shell, (namespace, app), record),
-        Some(Key::Node(_) | Key::Claim(..) | Key::Rollout(..) | Key::Binding(..)) => {
+        Some(kind @ (Key::Node(_) | Key::Claim(..) | Key::Rollout(..) | Key::Binding(..))) => {
             // The scheduler comes first, so that the shell can share what it has decoded.
             shell.feed_sched(sched::Input::Record { key, body, writer: &record.writer });
             shell.record(record);
+            if let Key::Node(name) = kind {
+                routes::node_changed(shell, name);
+            }
         }
         Some(Key::Quota(namespace)) => {
             let quota = body.and_then(|body| Some((record.rev, Quota::decode(body).ok()?)));

@@ -87,7 +87,10 @@ fn ack_timeout_follows_the_measured_rtt() {
     for _ in 0..8 {
         one.probe(nid, Some(99 * MS));
     }
-    assert!(one.probe(nid, Some(99 * MS)) <= LAN.probe_us * 2 / 3, "a probe has its time");
+    let wait_us = one.probe(nid, Some(99 * MS));
+    let distance_us = one.swim.table.get(nid).expect("listed").distance_us(&LAN);
+    assert!(wait_us > 198 * MS, "{wait_us}");
+    assert!(wait_us <= (LAN.probe_us + distance_us) * 2 / 3, "a probe has its time");
 }
 
 #[test]

@@ -92,7 +92,7 @@ impl Swim {
         }
         // Piggyback only to a member's known address and generation. Any other sender may be a
         // replay, and a long reply would amplify it.
-        let known = |e: &Entry| e.member.generation <= generation && e.member.addr == dest.addr;
+        let known = |e: &Entry| e.member.generation <= generation && e.dest(nid).addr == dest.addr;
         if !self.table.get(nid).is_some_and(known) {
             return;
         }

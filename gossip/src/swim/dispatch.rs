@@ -27,6 +27,10 @@ impl Swim {
             Message::AckFor { seq, proof } => self.on_ack_for(nid, seq, proof, ctx),
             Message::Nack { seq } => self.on_nack(nid, seq),
             Message::PingReq { seq, target } => self.on_ping_req(dest, seq, target, ctx),
+            Message::Challenge { nonce, to } => self.on_challenge(nid, dest, (nonce, to), ctx),
+            Message::Answer { nonce, seen, proof } => {
+                self.on_answer((nid, dest.addr), (nonce, seen), proof, ctx);
+            }
             Message::Updates(mut reader) => {
                 self.sender = Some(nid);
                 let was_cut_off = self.was_cut_off(nid, ctx.now_us);

@@ -96,6 +96,7 @@ impl Swim {
             ctx.event(Event::IndirectAck { name: member.name.to_string() });
             self.on_ack(target, seq, ctx);
             self.set_needs_relay(target, true);
+            self.unicasts.set_helper(target, from);
         }
     }
 }

@@ -86,7 +86,7 @@ impl Swim {
         self.join.add(seeds);
         self.join.tries = 0;
         for seed in seeds.iter().take(SEEDS_MAX) {
-            if *seed != self.table.me().addr && !self.table.has_live_addr(*seed) {
+            if !self.is_live_address(*seed) {
                 self.send_hello(*seed, ctx);
             }
         }
@@ -159,11 +159,10 @@ impl Swim {
 
     /// Addresses of dead members, and seeds without a live member.
     fn hello_targets(&self) -> Vec<SocketAddr> {
-        let me = self.table.me().addr;
         let dead = self.table.others().filter(|(_, e)| e.member.state == State::Dead);
-        let mut hello_targets: Vec<SocketAddr> = dead.map(|(_, e)| e.member.addr).collect();
-        let unknown = |addr: &&SocketAddr| **addr != me && !self.table.has_live_addr(**addr);
-        hello_targets.extend(self.join.seeds.iter().filter(unknown));
+        let mut hello_targets =
+            Vec::from_iter(dead.flat_map(|(nid, e)| self.addresses_of(nid, e.member.addr)));
+        hello_targets.extend(self.join.seeds.iter().filter(|seed| !self.is_live_address(**seed)));
         hello_targets.stable_sort();
         hello_targets.dedup();
         hello_targets

@@ -244,6 +244,10 @@ fn helper_nacks_an_unknown_target_at_once_and_a_responsive_one_never() {
 fn health_after(nacks: [usize; 2], way_us: u64, rtt_us: u32) -> u32 {
     let mut prober = Peer::new("a");
     prober.swim.table.touch(Nid::of("b")).unwrap().member.rtt_us = rtt_us;
+    if rtt_us > 0 {
+        // As when the probe has grown to its limit.
+        prober.swim.timing.delay_max_us = PROBE_US;
+    }
     let seq = prober.probe("b");
     let end_us = prober.now_us + PROBE_US;
     let ask = SentMessage::PingReq(seq, Nid::of("b"));

@@ -46,6 +46,7 @@ pub(super) struct FailedProbe {
     seq: u32,
     target: Nid,
     sent_us: u64,
+    pinged_us: u64,
 }
 
 /// An indirect probe on behalf of another member.
@@ -121,10 +122,9 @@ impl Swim {
         }
         let Some(entry) = self.table.get(target) else { return false };
         let generation = entry.member.generation;
-        let rtt_us = u64::from(entry.member.rtt_us) * 2 + 4 * u64::from(entry.rttvar_us);
-        let end_us = ctx.now_us + self.health.scale(self.timing.probe_us);
-        let wait_us = rtt_us.clamp(self.timing.ack_min_us, self.timing.probe_us * 2 / 3);
-        let due_us = ctx.now_us + self.health.scale(wait_us);
+        let length_us = self.timing.probe_us + entry.distance_us(&self.timing);
+        let end_us = ctx.now_us + self.health.scale(length_us);
+        let due_us = ctx.now_us + self.health.scale(entry.ack_timeout_us(&self.timing));
         let seq = self.next_seq(ctx);
         let probe = Probe {
             target,
@@ -189,7 +189,8 @@ impl Swim {
                 if self.failed.len() >= FAILED_MAX {
                     self.failed.pop_front();
                 }
-                self.failed.push_back(FailedProbe { seq, target, sent_us: probe.pinged_us });
+                let Probe { sent_us, pinged_us, .. } = probe;
+                self.failed.push_back(FailedProbe { seq, target, sent_us, pinged_us });
                 self.probe_failed(&probe, ctx);
             }
             return;
@@ -204,7 +205,7 @@ impl Swim {
         not.extend_from_slice(&probe.helpers);
         // Each helper costs two signatures, and does not help against delay.
         let count = if excess_us > self.timing.ack_min_us { 1 } else { HELPERS };
-        let helpers = self.table.pick(count, &not, ctx.rng);
+        let helpers = self.pick_helpers(target, count, not, ctx);
         for helper in &helpers {
             let Some(dest) = self.table.get(*helper).map(|e| e.dest(*helper)) else { continue };
             ctx.net.push(dest, tag::PING_REQ, |out| {
@@ -220,6 +221,7 @@ impl Swim {
             }
         }
         self.ping(target, seq, None, ctx);
+        self.route_stalled(target, ctx);
     }
 
     fn probe_failed(&mut self, probe: &Probe, ctx: &mut Ctx<'_>) {
@@ -231,9 +233,10 @@ impl Swim {
             self.health.degrade(1);
             // Or peers know a later generation of us and bind their frames to it. A hello still
             // gets a reply.
-            if let Some(addr) = self.table.get(probe.target).map(|e| e.member.addr) {
+            if let Some(addr) = self.table.get(probe.target).map(|e| e.dest(probe.target).addr) {
                 self.send_hello(addr, ctx);
             }
+            self.reopen_routes(ctx);
         }
         self.send_signed_ping(probe.target, ctx);
         let current = |e: &&table::Entry| e.member.generation == probe.generation;
@@ -249,9 +252,8 @@ impl Swim {
             if from != probe.target && (self.keyed || !probe.helpers.contains(&from)) {
                 return;
             }
-            // Karn's algorithm: after a retransmission, the ack could belong to either ping.
-            let rtt_us = (probe.stage == 0).then_some(ctx.now_us.saturating_sub(probe.sent_us));
-            let target = probe.target;
+            let (target, stage) = (probe.target, probe.stage);
+            let rtt_us = ctx.now_us.saturating_sub(probe.sent_us);
             if from == target {
                 // It took at least as long as since the last ping. A lost one is no delay.
                 self.delay.observe_peer(
@@ -264,14 +266,19 @@ impl Swim {
             self.probes.remove(&seq);
             self.health.improve();
             self.set_needs_relay(target, from != target);
-            if let (Some(rtt_us), Some(entry)) = (rtt_us, self.table.touch(target)) {
-                measure(entry, rtt_us);
+            match self.table.touch(target) {
+                Some(entry) if stage == 0 => measure(entry, rtt_us),
+                Some(entry) if from == target => back_off(entry, rtt_us),
+                _ => {}
             }
             return;
         }
         let late = self.failed.iter().position(|probe| (probe.seq, probe.target) == (seq, from));
         if let Some(probe) = late.and_then(|at| self.failed.remove(at)) {
-            self.delay.observe_peer(ctx.now_us, from, ctx.now_us.saturating_sub(probe.sent_us));
+            self.delay.observe_peer(ctx.now_us, from, ctx.now_us.saturating_sub(probe.pinged_us));
+            if let Some(entry) = self.table.touch(from) {
+                back_off(entry, ctx.now_us.saturating_sub(probe.sent_us));
+            }
             return self.withdraw_accusation(from);
         }
         if self.relays.get(&seq).is_some_and(|r| r.target == from)
@@ -326,8 +333,14 @@ fn nack(origin: Dest, seq: u32, ctx: &mut Ctx<'_>) {
     ctx.net.push(origin, tag::NACK, |out| out.extend_from_slice(&seq.to_le_bytes()));
 }
 
+/// Karn's algorithm: after a retransmission the ack may belong to any ping, so it is no sample. The
+/// next probe waits long enough to get one.
+fn back_off(entry: &mut table::Entry, longest_us: u64) {
+    entry.rttvar_us = entry.rttvar_us.max(u32::try_from(longest_us / 3).unwrap_or(u32::MAX));
+}
+
 /// Updates the smoothed RTT and its variance (RFC 6298 section 2).
-fn measure(entry: &mut table::Entry, rtt_us: u64) {
+pub(super) fn measure(entry: &mut table::Entry, rtt_us: u64) {
     let rtt = u32::try_from(rtt_us).unwrap_or(u32::MAX).max(1);
     if entry.member.rtt_us == 0 {
         (entry.member.rtt_us, entry.rttvar_us) = (rtt, rtt / 2);

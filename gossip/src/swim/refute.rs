@@ -68,6 +68,7 @@ impl Swim {
         if u.status == Status::Suspect {
             self.health.degrade(1);
         }
+        self.reopen_routes(ctx);
         self.broadcast(self.table.my_nid(), ctx);
     }
 

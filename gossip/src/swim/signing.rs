@@ -197,6 +197,7 @@ impl Swim {
         self.queue.unlist(&entry);
         self.unicasts.forget(nid);
         self.flaps.remove(&nid);
+        self.forget_route(nid);
         self.unknown_senders.retain(|(other, ..), _| *other != nid);
         if self.unknown_senders.len() < UNKNOWN_SENDERS_MAX {
             // Keep its replay window.

@@ -66,7 +66,11 @@ impl Swim {
     }
 
     fn suspect(&mut self, u: &Update<'_>, by_me: bool, reported_dead: bool, ctx: &mut Ctx<'_>) {
+        // Its refutation takes several round trips.
+        let distance_us = self.table.get(u.nid).map_or(0, |it| it.distance_us(&self.timing));
+        let extra_us = distance_us + self.mapping_grace_us(u.nid);
         let (min_us, max_us) = self.bounds();
+        let (min_us, max_us) = (min_us + extra_us, max_us + extra_us);
         let suspicion = Suspicion {
             since_us: ctx.now_us,
             deadline_us: 0,

@@ -114,6 +114,8 @@ struct PeerCounters {
     /// The member's generation to which `read` belongs.
     generation: u64,
     read: ReplayWindow,
+    /// The member through which it has last answered an indirect probe.
+    helper: Option<Nid>,
 }
 
 /// A signed probe in progress.
@@ -149,6 +151,10 @@ impl Unicasts {
         self.peers.remove(&nid);
     }
 
+    pub(super) fn set_helper(&mut self, target: Nid, helper: Nid) {
+        self.peers.entry(target).or_default().helper = Some(helper);
+    }
+
     fn next(&mut self, to: Nid) -> u64 {
         let highest = self.highest;
         let counters = self.peers.entry(to).or_default();
@@ -163,16 +169,37 @@ impl Swim {
     /// member.
     pub(crate) fn unicast(&mut self, to: Nid, payload: &[u8], relayed: bool, ctx: &mut Ctx<'_>) {
         let unicast = self.send_unicast(to, Kind::Payload, payload, ctx);
-        if !relayed && !self.table.get(to).is_some_and(|entry| entry.needs_relay) {
+        let needs_relay = self.table.get(to).is_some_and(|entry| entry.needs_relay);
+        if !relayed && !needs_relay && !self.is_route_unconfirmed(to) {
             return;
         }
-        for via in self.table.pick(1, &[to], ctx.rng) {
+        for via in self.pick_helpers(to, 1, vec![to], ctx) {
             let Some(dest) = self.table.get(via).map(|e| e.dest(via)) else { continue };
             ctx.net.push(dest, tag::RELAY, |out| {
                 out.extend_from_slice(&to.0.to_le_bytes());
                 out.extend_from_slice(&unicast);
             });
         }
+    }
+
+    /// Picks `count` members that this node reaches directly, to pass a message on to `target`. If
+    /// only some can, the last one that did is added.
+    pub(super) fn pick_helpers(
+        &self,
+        target: Nid,
+        count: usize,
+        mut not: Vec<Nid>,
+        ctx: &mut Ctx<'_>,
+    ) -> Vec<Nid> {
+        let needs_relay = |nid: &Nid| self.table.get(*nid).is_some_and(|it| it.needs_relay);
+        if !needs_relay(&target) {
+            return self.table.pick(count, &not, ctx.rng);
+        }
+        not.extend(self.table.live().iter().copied().filter(needs_relay));
+        let last = self.unicasts.peers.get(&target).and_then(|it| it.helper);
+        let last = last.filter(|nid| self.table.live().contains(nid) && !not.contains(nid));
+        not.extend(last);
+        last.into_iter().chain(self.table.pick(count, &not, ctx.rng)).collect()
     }
 
     pub(super) fn set_needs_relay(&mut self, nid: Nid, needs_relay: bool) {
@@ -289,7 +316,7 @@ impl Swim {
         if let Some(entry) = self.table.get(nid).filter(|e| e.member.state != State::Alive) {
             // If it has restarted, frames bound to its old generation cannot reach it, but a hello
             // can.
-            self.send_hello(entry.member.addr, ctx);
+            self.send_hello(entry.dest(nid).addr, ctx);
         }
         self.signed_probe_due(nid, due_us, ctx);
     }
@@ -310,8 +337,8 @@ impl Swim {
         }
         probes.left -= 1;
         let last = probes.left == 0;
-        let rtt_us = self.table.get(nid).map_or(0, |e| u64::from(e.member.rtt_us) * 2);
-        let wait_us = rtt_us.max(self.timing.ack_min_us);
+        let timeout_us = self.table.get(nid).map(|entry| entry.ack_timeout_us(&self.timing));
+        let wait_us = timeout_us.unwrap_or(self.timing.ack_min_us);
         // The last ping gets a full timeout. The earlier ones are quick retransmissions.
         let wait_us =
             if last { self.health.scale(wait_us) } else { wait_us / u64::from(SIGNED_PINGS) };

@@ -115,6 +115,7 @@ impl Swim {
         }
         self.adopt_replay_window(u.nid);
         self.broadcast(u.nid, ctx);
+        self.review_route(u.nid, ctx);
         if u.status == Status::Suspect {
             self.accuse(u, false, ctx);
         }
@@ -205,6 +206,7 @@ impl Swim {
             ctx.out.push(Output::Persist(Persist::Member(entry.info())));
         }
         if visible {
+            self.review_route(u.nid, ctx);
             self.report_change(u.nid, old, ctx);
         }
     }
@@ -224,6 +226,7 @@ impl Swim {
         let Some(entry) = self.table.remove(nid) else { return };
         self.queue.unlist(&entry);
         self.flaps.remove(&nid);
+        self.forget_route(nid);
         let (generation, last_seen_us) = (entry.member.generation, ctx.now_us);
         let kept = entry.boot == 0 && self.unknown_senders.contains_key(&(nid, generation, 0));
         if !kept && self.unknown_senders.len() < UNKNOWN_SENDERS_MAX {

@@ -26,6 +26,21 @@ fn loss_kills_nobody() {
 }
 
 #[test]
+fn timeouts_follow_the_distance() {
+    for (seed, one_way_ms) in [(1, 40), (2, 200)] {
+        let mut world = World::new(seed);
+        (world.latency_us, world.loss) = ((one_way_ms * 750, one_way_ms * 1_250), 10);
+        world.spawn(2);
+        world.run(600 * S);
+        assert_eq!(world.deaths(), [], "at {one_way_ms} ms");
+        let rtt_ms = u64::from(world.nodes[0].gossip.member(&name(1)).unwrap().rtt_us) / MS;
+        assert!(rtt_ms.abs_diff(2 * one_way_ms) < one_way_ms / 2, "{rtt_ms} ms");
+        world.kill(1);
+        assert!(world.until(12 * S, |it| it.state(0, 1) == Some(State::Dead)).is_some());
+    }
+}
+
+#[test]
 fn detecting_a_death_keeps_local_health() {
     // From eight nodes on, the second stage of a probe has helpers too.
     for (seed, count) in [(21, 4), (22, 8), (23, 9), (24, 50)] {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::message::Batch;
 use super::rule::Step::{
-    Accept, Destination, Drop, Family, Hairpin, InterfaceIn, InterfaceOut, Masquerade,
+    Accept, Destination, Drop, Family, FromGateway, Hairpin, InterfaceIn, InterfaceOut, Masquerade,
     OriginalDestination, Port, Ports, Protocol, Refuse, Reply, Reset, RestoreSource, Source, State,
     Syn, ToOtherMachine, Translated,
 };
@@ -34,6 +34,8 @@ pub struct Edge {
     pub host_clients: Vec<Ipv4Addr>,
     /// The pods that reach the node's API, each with the address of that.
     pub api_clients: Vec<(IpAddr, SocketAddr)>,
+    /// Where other nodes reach this one's API through the overlay.
+    pub overlay_api: Option<SocketAddr>,
     /// The ports on which the ingress listens, for all pods.
     pub ingress_ports: Vec<u16>,
     /// The pods' gateway.
@@ -70,6 +72,10 @@ impl Edge {
         for (pod, api) in &self.api_clients {
             let (to, port) = (Destination(api.ip()), Port(api.port()));
             add(&INPUT, &[from_pods, Source(*pod), to, Protocol(TCP), port, Accept]);
+        }
+        if let Some(api) = self.overlay_api {
+            let (to, port) = (Destination(api.ip()), Port(api.port()));
+            add(&INPUT, &[from_pods, v4, FromGateway, to, Protocol(TCP), port, Accept]);
         }
         if let Some(gateway) = self.gateway {
             // As a source, the gateway would pass every policy.

@@ -43,6 +43,8 @@ pub(super) enum Step {
     /// The source is an address of this machine.
     FromThisMachine,
     Source(IpAddr),
+    /// The IPv4 source ends in 1, which in the pod network only nodes' addresses do.
+    FromGateway,
     Destination(IpAddr),
     /// The destination before it was translated.
     OriginalDestination(Ipv4Addr),
@@ -207,6 +209,7 @@ impl Step {
             vec![meta(REGISTER, 15), compare(EQUAL, &[family]), load, compare(EQUAL, &bytes)]
         };
         match self {
+            Step::FromGateway => vec![payload(REGISTER, NETWORK, 15, 1), compare(EQUAL, &[1])],
             Step::Source(ip) => is_address(ip, (12, 8)),
             Step::Destination(ip) => is_address(ip, (16, 24)),
             Step::OriginalDestination(ip) => {

@@ -350,7 +350,16 @@ impl<R: Rng> Engine<R> {
             IpAddr::V4(ip) => self.services.lookup(PROTOCOL_TCP, (ip, port), true).is_some(),
             IpAddr::V6(_) => false,
         };
-        flags & (SYN | ACK) == SYN && !published && !self.policy.is_host_client(inner.source)
+        let routes = &self.path.routes;
+        let is_from_node = || {
+            let gateway = routes.peer_of(inner.source).and_then(|peer| routes.gateway_of(peer));
+            gateway.is_some_and(|gateway| gateway == inner.source)
+        };
+        let is_allowed = || {
+            self.policy.is_host_client(inner.source)
+                || (self.policy.is_overlay_api(port) && is_from_node())
+        };
+        flags & (SYN | ACK) == SYN && !published && !is_allowed()
     }
 
     fn large_to_peer(

@@ -18,7 +18,7 @@ use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use rand::TryRng;
 
 use super::engine::{Border, Engine, Ports, SendResult};
-use super::{Command, LinkPeer, OnMessage, Peer, SharedStatus};
+use super::{Command, LinkPeer, OnMessage, PathSignal, Peer, SharedStatus};
 use crate::counters::{Counters, DropReason};
 use crate::forwarding::{End, OwnPrefixes, PeerPrefixes, PodId, Pods, Routes};
 use crate::gso::COALESCED_MAX;
@@ -187,6 +187,10 @@ impl DataThread {
         }
         self.fds.watch_writable(self.engine.blocked);
         if !self.engine.signals.is_empty() {
+            if let Ok(mut answered) = self.fds.shared.answered.lock() {
+                let answers = self.engine.signals.iter().filter(|it| it.1 == PathSignal::Answered);
+                answered.extend(answers.map(|(key, _)| *key));
+            }
             let shared = self.fds.shared.signals.lock();
             shared
                 .unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -357,12 +361,16 @@ impl DataThread {
     fn set_peers(&mut self, peers: &[Peer], own: OwnPrefixes) {
         let keys: Vec<_> = peers.iter().map(|p| (p.public_key, p.endpoint)).collect();
         let ids = self.engine.sessions.set_peers(&keys);
+        let now_us = self.now_us();
+        for (nat, id) in peers.iter().zip(&ids).filter_map(|(peer, id)| Some((peer.nat, (*id)?))) {
+            self.engine.sessions.set_nat(now_us, id, nat);
+        }
         let prefixes: Vec<_> = peers
             .iter()
             .zip(ids)
             .filter_map(|(peer, id)| {
                 let (prefix4, prefix6) = (peer.prefix4, peer.prefix6);
-                Some(PeerPrefixes { id: id?, prefix4, prefix6, machine: peer.endpoint.ip() })
+                Some(PeerPrefixes { id: id?, prefix4, prefix6, machine: peer.machine })
             })
             .collect();
         self.engine.path.routes = Routes::new(own, &prefixes);

@@ -149,6 +149,11 @@ impl HostNetwork {
         self.change_edge(|edge| edge.floating = floating);
     }
 
+    /// The same for the address at which other nodes reach the API through the overlay.
+    pub fn set_overlay_api(&self, addr: Option<SocketAddr>) {
+        self.change_edge(|edge| edge.overlay_api = addr);
+    }
+
     /// The same for the pods that may reach the host's servers or the API, and the ports that all
     /// may reach.
     pub fn admit(&self, pods: Vec<Ipv4Addr>, api: Vec<(IpAddr, SocketAddr)>, ingress: Vec<u16>) {

@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 
 /// The distance of the nearest other site; replicas of the own flock are nearer.
-pub const REMOTE: u8 = 3;
+pub const REMOTE: u8 = 5;
 /// The greatest distance of a replica.
-pub const FAR: u8 = 9;
+pub const FAR: u8 = 11;
 
 /// A replica or an external address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -55,7 +55,8 @@ impl Sessions {
         let retry_at_us = now_us + wait_us + jitter_us;
         peer.attempt =
             Some(Box::new(Attempt { initiated, index, mac1, began_us, retry_at_us, wait_us }));
-        out.push(Output::Send { to: peer.endpoint, bytes });
+        let roamed = peer.roamed.filter(|_| peer.nat.follows_peer);
+        out.push(Output::Send { to: roamed.unwrap_or(peer.endpoint), bytes });
         self.arm(id, retry_at_us);
     }
 
@@ -175,8 +176,8 @@ impl Sessions {
         let session = Session::new(&agreed, now_us).ok_or(DropReason::BadHandshake)?;
         peer.attempt = None;
         // The listed endpoint has answered.
-        peer.roamed = None;
-        peer.unanswered_since_us = None;
+        peer.roamed.take_if(|_| !peer.nat.follows_peer);
+        (peer.unanswered_since_us, peer.heard_us) = (None, now_us);
         let current = peer.current.replace(Box::new(session));
         // A session that the peer began meanwhile may still carry its packets.
         let former = match peer.next.take() {

@@ -3,7 +3,10 @@
 use std::net::SocketAddr;
 
 use super::transport::{Fault, Session};
-use super::{DatagramContent, KEEPALIVE_US, NUDGE_US, Output, PeerId, REJECT_AFTER_US, Sessions};
+use super::{
+    DatagramContent, KEEPALIVE_US, NUDGE_US, Output, PeerId, REJECT_AFTER_US, Sessions,
+    UNANSWERED_US,
+};
 use crate::counters::DropReason;
 use crate::wire::{DATA_HEADER_LEN, DataHeader, META_LEN, Meta, Part, TAG_LEN};
 
@@ -42,12 +45,15 @@ impl Sessions {
             Fault::Authentication => DropReason::Unauthenticated,
             Fault::Replayed => DropReason::Replayed,
         })?;
-        peer.unanswered_since_us = None;
-        if self.roaming {
+        let was_awaited = peer.unanswered_since_us.take().is_some() || promote;
+        let silence_us = now_us.saturating_sub(std::mem::replace(&mut peer.heard_us, now_us));
+        if self.roaming || peer.nat.follows_peer {
             peer.roamed = Some(from);
         }
         let inner = DATA_HEADER_LEN + META_LEN..datagram.len() - TAG_LEN;
-        let first_owed = !inner.is_empty() && peer.owed_since_us.is_none();
+        // An empty packet out of the blue is the keepalive of a peer behind NAT.
+        let needs_answer = !inner.is_empty() || (!was_awaited && silence_us >= UNANSWERED_US);
+        let first_owed = needs_answer && peer.owed_since_us.is_none();
         if first_owed {
             peer.owed_since_us = Some(now_us);
         }

@@ -30,14 +30,14 @@ impl Sessions {
         out.extend(self.ping_message(Kind::Ping, peer, now_us));
     }
 
-    /// An answer also goes to the listed endpoint, as the pods' packets do.
+    /// An answer also goes where the pods' packets do.
     fn ping_message(&self, kind: Kind, to: &PublicKey, time_us: u64) -> Option<Output> {
         let peer = self.peer(*self.by_key.get(to)?)?;
         let (head, macs) = ([kind.code(), VERSION, 0, 0], [Mac::default(); 2]);
         let mut bytes =
             [&head[..], &self.my_key.0, &time_us.to_le_bytes(), macs.as_flattened()].concat();
         peer.macs.sign(&mut bytes, None);
-        Some(Output::Send { to: peer.endpoint, bytes })
+        Some(Output::Send { to: peer.roamed.unwrap_or(peer.endpoint), bytes })
     }
 
     pub(super) fn on_ping(

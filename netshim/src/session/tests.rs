@@ -43,6 +43,8 @@ struct Pair {
     cut: bool,
     /// Datagrams lost in a hundred.
     loss: u64,
+    /// Node 1's address outside its router, which drops what is sent to any other.
+    outside: Option<SocketAddr>,
 }
 
 fn addr(node: usize) -> SocketAddr {
@@ -72,6 +74,7 @@ impl Pair {
             log: vec![],
             cut: false,
             loss: 0,
+            outside: None,
         }
     }
 
@@ -96,8 +99,8 @@ impl Pair {
             return;
         }
         let mut out = Vec::new();
-        let got =
-            self.nodes[to].handle(self.now_us, addr(1 - to), &mut bytes, &mut self.rng, &mut out);
+        let from = self.outside.filter(|_| to == 0).unwrap_or(addr(1 - to));
+        let got = self.nodes[to].handle(self.now_us, from, &mut bytes, &mut self.rng, &mut out);
         match got {
             Ok(DatagramContent::Packet { inner, .. }) => {
                 self.received[to].push(bytes[inner].to_vec())
@@ -111,7 +114,10 @@ impl Pair {
     fn act(&mut self, node: usize, out: Vec<Output>) {
         for output in out {
             if let Output::Send { to, bytes } = output {
-                assert_eq!(to, addr(1 - node));
+                match self.outside.filter(|_| node == 0) {
+                    Some(outside) if to != outside => continue,
+                    outside => assert_eq!(to, outside.unwrap_or(addr(1 - node))),
+                }
                 self.deliver(1 - node, bytes);
             }
         }
@@ -444,4 +450,25 @@ mod hostile {
             prop_assert_eq!(pair.drops[to].len(), 1);
         }
     }
+}
+
+#[test]
+fn a_node_behind_nat_stays_reachable_through_new_mappings_and_lost_sessions() {
+    let mut pair = Pair::new([1, 1]);
+    pair.nodes[0].set_nat(0, PeerId(0), Nat { follows_peer: true, keeps_open: false });
+    pair.nodes[1].set_nat(0, PeerId(0), Nat { follows_peer: false, keeps_open: true });
+    for (port, loses_session) in [(1, false), (2, false), (3, true)] {
+        pair.outside = Some(SocketAddr::from(([192, 0, 2, 1], port)));
+        if loses_session {
+            let peer = pair.nodes[0].peer_mut(PeerId(0)).unwrap();
+            (peer.current, peer.previous, peer.roamed) = (None, None, None);
+        }
+        pair.run(NAT_KEEPALIVE_US + UNANSWERED_US + 2 * KEEPALIVE_US);
+        assert!(pair.nodes[0].peer(PeerId(0)).unwrap().current.is_some());
+        assert_eq!(pair.nodes[0].endpoint(PeerId(0)), pair.outside);
+    }
+    pair.log.clear();
+    pair.run(60_000_000);
+    assert_eq!(pair.count(Kind::Initiation), 0, "keepalives are answered");
+    assert!((48..=60).contains(&pair.count(Kind::Data)), "{}", pair.count(Kind::Data));
 }

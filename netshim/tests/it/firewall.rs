@@ -90,6 +90,7 @@ impl WatchedNode {
         let (prefix4, prefix6) = (Some(node.prefix4), node.prefix6);
         let config = Config {
             bind: SocketAddr::new(node.underlay.into(), 7_700),
+            machine: node.underlay.into(),
             static_key: node.key.clone(),
             psk: Psk::from_bytes([1; 32]),
             boot: 9,

@@ -256,6 +256,7 @@ impl Node {
         let overlay6 = Prefix6::new(self.prefix6.network(), 48).unwrap();
         let config = Config {
             bind: self.bind.unwrap_or(SocketAddr::new(self.underlay.into(), 7_700)),
+            machine: self.underlay.into(),
             static_key: self.key.clone(),
             psk: Psk::from_bytes([self.options.psk; 32]),
             boot: self.boot,
@@ -292,6 +293,8 @@ impl Node {
             public_key: self.key.public_key(),
             endpoint: (self.bind.filter(|bind| !bind.ip().is_unspecified()))
                 .unwrap_or(SocketAddr::new(self.underlay.into(), 7_700)),
+            machine: self.underlay.into(),
+            nat: netshim::overlay::Nat::default(),
             prefix4: Some(self.prefix4),
             prefix6: self.prefix6,
         }

@@ -2,13 +2,17 @@
 
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
+use abi::Arch;
+use anyhow::{Context as _, Result, bail, ensure};
+use images::{cpio::Archive, deb::Apt};
 
 use super::{Outcome, operator::*, passed};
-use crate::{Env, cluster::name, ctl::Ctl, env::HELLO, figures::Figure, pace::eventually};
+use crate::cluster::{address, name};
+use crate::{Env, ctl::Ctl, env::HELLO, figures::Figure, pace::eventually};
 
 const NODES: usize = 3;
 const FLOATING: &str = "10.77.0.50";
+const BIRD: &str = "opt/bird";
 
 fn await_answer(ctl: &mut Ctl, url: &str, expected: &str) -> Result<()> {
     eventually(seconds(60), url, || {
@@ -53,5 +57,61 @@ pub(super) fn floating_address(env: &Env, test: &str) -> Result<Outcome> {
     others.iter().try_for_each(|n| await_answer(&mut ctls[*n], &url, "hello"))?;
     let back_s = killed.elapsed().as_secs_f64();
     let figure = Figure::lower("qemu_flock", "floating_address_back_s", back_s, "s", None);
+    Ok(passed(env, cluster, vec![figure]))
+}
+
+/// A root for BIRD's image.
+fn bird_files(env: &Env) -> Result<Archive> {
+    let (mut files, apt) = (Archive::new(), Apt::new(Arch::HOST, &env.cache));
+    images::add_programs(&mut files, &apt, &["bird2"], &["bird"], &format!("{BIRD}/lib"))?;
+    for (from, to) in [("bird", "usr/sbin/bird"), ("ld.so", "lib64/ld-linux-x86-64.so.2")] {
+        let bytes = files.get(&format!("{BIRD}/lib/{from}")).context("BIRD's files")?.to_vec();
+        files.file(&format!("{BIRD}/{to}"), 0o755, bytes)?;
+    }
+    Ok(files)
+}
+
+/// The second machine is the router, with a BIRD of its own.
+pub(super) fn bgp(env: &Env, test: &str) -> Result<Outcome> {
+    let mut cluster = flock!(env, test, 2).memory_mib(384).extra(bird_files(env)?).start()?;
+    let [node, router] = &mut up(&mut cluster)?[..] else { bail!("two machines") };
+    let config = format!(
+        "router id 1.1.1.1; protocol device {{ }} protocol bfd {{ }}\n\
+         protocol kernel {{ ipv4 {{ export all; }}; }}\n\
+         protocol bgp {{ local as 65001; neighbor {} external; bfd on; \
+         ipv4 {{ import all; export none; }}; }}\n",
+        address(0)
+    );
+    router.write("/tmp/bird.conf", &config)?;
+    let bird = format!(
+        "/{BIRD}/lib/ld.so --library-path /{BIRD}/lib /{BIRD}/lib/bird -f -c /tmp/bird.conf \
+         -s /tmp/bird.ctl"
+    );
+    router.spawn(&Vec::from_iter(bird.split(' ')), "/tmp/bird.log")?;
+    // The table has 10.5.0.1 in little-endian hex.
+    let await_route = |router: &mut Ctl, is_wanted| {
+        eventually(seconds(90), "the router's table", || {
+            let routes = router.read("/proc/net/route")?;
+            ensure!(routes.contains("0100050A") == is_wanted, "{routes}");
+            Ok(())
+        })
+    };
+
+    import(node, "hello", &hello_dir(), "/hello")?;
+    import(node, "bird", &format!("/{BIRD}"), "/usr/sbin/bird")?;
+    submit(node, "hello", &(hello(1) + "[[publish]]\nport = 81\nto = 8080\n"))?;
+    query(node, &["node", "set", &name(0), &format!("bgp.peers={}", address(1))])?;
+    query(
+        node,
+        &["ingress", "set", "--bgp", "on", "--bgp-image", "bird", "--address", "10.5.0.1"],
+    )?;
+    await_route(router, true)?;
+    await_answer(router, "http://10.5.0.1:81/", "hello")?;
+
+    cluster.vms[0].kill()?;
+    let killed = Instant::now();
+    await_route(router, false)?;
+    let gone_s = killed.elapsed().as_secs_f64();
+    let figure = Figure::lower("qemu_flock", "bgp_route_gone_s", gone_s, "s", None);
     Ok(passed(env, cluster, vec![figure]))
 }

@@ -130,6 +130,11 @@ pub const ALL: &[Scenario] = &[
         "the holder of a floating address loses power: a published port answers there again",
     ),
     full(
+        "address_is_announced_by_bgp",
+        edge::bgp,
+        "BIRD runs in a pod of a machine that boots Quelea; its router gets the route, and drops it after a power cut",
+    ),
+    full(
         "pod_on_the_local_network",
         edge::lan,
         "a pod has a macvlan link, then an ipvlan link: the modules load, and another machine reaches it",

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use compact::{BTreeMap, BTreeSet};
 
 use super::{Owner, VolumeError};
+use crate::paths::Port;
 use crate::place::{Placement, Reject, Tally, fits};
 use crate::sched::Sched;
 use crate::spec::{BuildFeature, Demand, Kind, Spec, VOLUMES_LEVEL};
@@ -228,26 +229,40 @@ impl Sched {
         let spec = spec.ok_or_else(|| VolumeError::AppStopped { app: key.to_string() })?;
         let of_slot = |id: &str| self.view.claim(id).is_some_and(|c| c.record.slot == slot);
         let tally = &Tally::new(&self.view, &key, spec, &of_slot);
-        let avoid = &|node: &str| node == from || wanted.is_some_and(|wanted| node != wanted);
+        let avoid = &|node: &str| {
+            node == from
+                || wanted.is_some_and(|wanted| node != wanted)
+                || self.path_rejection(from, node).is_some()
+        };
         let placement =
             Placement { view: &self.view, key: &key, spec, slot, tally, avoid, moves: true };
         placement.pick().ok_or_else(|| {
             let (_, rejected) = placement.filter();
-            let words = rejected.iter().filter_map(|(reject, nodes)| {
+            let mut rejections = Vec::new();
+            for (reject, nodes) in rejected.iter() {
                 let mut nodes = nodes.to_vec();
                 nodes.retain(|node| wanted.is_none_or(|wanted| *node == wanted));
-                let word = match reject {
-                    Reject::Avoided => ALREADY_THERE.to_owned(),
-                    reject => reject_text(reject, spec, tally),
-                };
-                (!nodes.is_empty()).then(|| format!("{}: {word}", nodes.join(", ")))
-            });
-            let rejections: Vec<String> = words.collect();
+                if *reject == Reject::Avoided {
+                    rejections.extend(nodes.iter().map(|node| {
+                        let word = self.path_rejection(from, node);
+                        format!("{node}: {}", word.as_deref().unwrap_or(ALREADY_THERE))
+                    }));
+                } else if !nodes.is_empty() {
+                    let word = reject_text(reject, spec, tally);
+                    rejections.push(format!("{}: {word}", nodes.join(", ")));
+                }
+            }
             match (wanted, rejections.is_empty()) {
                 (Some(wanted), true) => VolumeError::UnknownNode { node: wanted.to_owned() },
                 _ => VolumeError::NoTarget { what: format!("{}.{slot}", owner.app), rejections },
             }
         })
+    }
+
+    /// Files are not relayed. A false report keeps them only from its sender, or on it.
+    fn path_rejection(&self, from: &str, to: &str) -> Option<String> {
+        let is_broken = self.is_path_broken(from, to, Port::Api);
+        is_broken.then(|| format!("{from} cannot reach it (see `quelea alert ls`)"))
     }
 
     /// Where these volumes are or should be created, in their order. `submitted` are the specs that
@@ -380,7 +395,13 @@ impl Sched {
             let rejection = (from == Some(name))
                 .then(|| ALREADY_THERE.to_owned())
                 .or_else(|| state_rejection(node).map(str::to_owned))
+                .or_else(|| self.path_rejection(from?, name))
                 .or_else(|| disk_rejection(node, needs, &sizes))
+                .or_else(|| {
+                    let is_alone =
+                        needs.demands.contains(&Demand::Drbd) && self.view.lacks_direct_peer(name);
+                    is_alone.then(|| super::replicated::NO_DIRECT_PEER.to_owned())
+                })
                 .or_else(|| of_apps.remove(name))
                 .or_else(|| {
                     let need = self.missing_amounts(needs, name).plus(amounts);

@@ -9,8 +9,9 @@ use compact::{BTreeMap, BTreeSet, Sort as _};
 use serde::{Deserialize, Serialize};
 
 use super::{NewVolume, Owner, VolumeError, VolumeRecord};
+use crate::paths::Port;
 use crate::place::fits;
-use crate::record::NodeRecord;
+use crate::record::{NodeRecord, are_direct};
 use crate::sched::Sched;
 use crate::spec::bounds::REPLICATED_BYTES;
 use crate::spec::{BuildFeature, Demand, REPLICATION_LEVEL, Spec};
@@ -99,6 +100,10 @@ pub enum CopyObstacle {
     CanHang = 6,
 }
 
+/// Why [`View::lacks_direct_peer`] keeps a node from holding copies.
+pub(crate) const NO_DIRECT_PEER: &str = "NAT or its IP version separates it from every node that \
+     could hold the other copy; replicate within one network";
+
 /// The error of a copy whose files cannot be made synchronous.
 pub const CAN_HANG: &str = "a copy on this file system (as on ZFS) can hang; use ext4 or XFS";
 
@@ -144,6 +149,17 @@ impl VolumeRecord {
 }
 
 impl View {
+    /// Whether other nodes can hold copies, but none that this one reaches directly.
+    pub(crate) fn lacks_direct_peer(&self, name: &str) -> bool {
+        let Some(own) = self.nodes.get(name).and_then(|node| node.record.as_deref()) else {
+            return false;
+        };
+        let others = self.nodes.iter().filter(|(other, node)| *other != name && node.live());
+        let others = others.filter_map(|(other, it)| Some((other.as_str(), it.record.as_deref()?)));
+        let mut hosts = others.filter(|(_, node)| can_hold_copy(node, None, 0)).peekable();
+        hosts.peek().is_some() && !hosts.any(|other| are_direct((name, own), other))
+    }
+
     fn reports(&self, set: u64) -> impl Iterator<Item = (&str, &ReplicaReport)> + Clone {
         self.nodes.iter().filter_map(move |(name, node)| {
             Some((name.as_str(), node.record.as_ref()?.replicas.get(&set)?))
@@ -272,6 +288,7 @@ impl Sched {
         let mut hosts = 0;
         for (name, node) in live {
             let reason = match node.copy_obstacle() {
+                _ if self.view.lacks_direct_peer(name) => NO_DIRECT_PEER.to_owned(),
                 _ if can_hold_copy(node, volume.class.as_ref(), volume.size_bytes) => {
                     hosts += 1;
                     continue;
@@ -330,12 +347,15 @@ impl Sched {
         };
         nodes.stable_sort_by_cached_key(|(name, node)| {
             let distances = [primary, secondary].map(|copy| distance(node, record_of(copy)));
-            Reverse((distances[0].min(distances[1]), !node.cordoned(), rank(name)))
+            let is_reached = !self.is_path_broken(primary, name, Port::Api);
+            Reverse((is_reached, distances[0].min(distances[1]), !node.cordoned(), rank(name)))
         });
         let witnesses = names(&nodes);
         nodes.retain(|(name, node)| {
             let needed = if *name == secondary { 0 } else { record.size_bytes };
-            can_hold_copy(node, record.class.as_ref(), needed) && !node.cordoned()
+            can_hold_copy(node, record.class.as_ref(), needed)
+                && !node.cordoned()
+                && record_of(primary).is_none_or(|own| are_direct((primary, own), (name, node)))
         });
         nodes.stable_sort_by_cached_key(|(name, node)| {
             let is_apart = distance(node, record_of(primary));

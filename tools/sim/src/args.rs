@@ -27,6 +27,8 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
   --replicated    the same for --nodes (default 3..5), with a replicated volume: conversions, failovers, overrides, deletions
   --lasting       flocks of --nodes (default 5..12) in which NAT, a flapping or one-way link or a closed port outlasts the heal:
                   the others must agree, start an app, report the port and fail over
+  --translated    flocks of --nodes (default 4..12) across providers and routers that restart, beside a stolen node that lies
+                  about addresses: all pairs that can must find a direct route
   --releases      flocks of --nodes (default 3..6) whose projects get releases from dying and racing clients, beside a stolen
                   node: each must end all new, all old, or paused with an alert
   --cores N       the phases of `cargo xtask bench flock` for --nodes (default 128) that share N processors and are charged for
@@ -135,6 +137,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--cores" => args.cores = Some(number(&mut parser, &name, 1..=*NODES.end())?),
             "--busy" => args.busy_loops = number(&mut parser, &name, 0..=100_000)?,
             "--fixed" => options.has_fixed_timeouts = true,
+            "--translated" => options.is_translated = true,
             "--lasting" => options.has_lasting_fault = true,
             "--releases" => options.releases = true,
             "--churn" => args.churn = true,
@@ -158,6 +161,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
                 | "--volumes"
                 | "--replicated"
                 | "--lasting"
+                | "--translated"
                 | "--releases"
         ) {
             scheduling.push(name);
@@ -169,6 +173,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             Options { volumes: true, .. } => Options::volumes,
             Options { releases: true, .. } => Options::releases,
             Options { has_lasting_fault: true, .. } => Options::lasting,
+            Options { is_translated: true, .. } => Options::translated,
             _ => Options::new,
         };
         let Options { nodes_min, nodes_max, .. } = scenario(0);

@@ -524,6 +524,7 @@ impl Turn<'_> {
     fn say(&mut self) {
         let mut record = self.node.record.clone();
         record.stays = self.node.shutdown.stays();
+        record.reach.neighbours = wiring::routes::neighbours(&self.node.gossip);
         if let Some(library) = &self.node.library {
             library.own.announce(&mut record, false);
         }
@@ -537,6 +538,10 @@ impl Turn<'_> {
 impl Shell for Turn<'_> {
     fn gossip(&self) -> &Gossip {
         &self.node.gossip
+    }
+
+    fn node_record(&self, name: &str) -> Option<std::sync::Arc<sched::NodeRecord>> {
+        self.node.sched.record_of(name).cloned()
     }
 
     fn feed_gossip(&mut self, input: gossip::Input<'_>) {
@@ -588,6 +593,7 @@ impl Shell for Turn<'_> {
             || matches!(event, Event::Member(member) if member.state.is_live());
         self.effects.push(match event {
             Event::Member(member) => Effect::Member(member.clone()),
+            Event::Route { .. } => return self.say(),
             Event::Changed(_)
             | Event::Unicast { .. }
             | Event::Dropped { .. }

@@ -31,6 +31,8 @@ pub struct Options {
     pub releases: bool,
     /// One fault of the network outlasts the heal, and nodes probe their paths.
     pub has_lasting_fault: bool,
+    /// NAT separates the nodes, and a stolen one lies about addresses.
+    pub is_translated: bool,
     /// How long tombstones live; by default as in a real flock.
     #[serde(skip)]
     pub tombstone_ms: Option<u64>,
@@ -61,6 +63,7 @@ impl Options {
             replicated: false,
             releases: false,
             has_lasting_fault: false,
+            is_translated: false,
             tombstone_ms: None,
             has_fixed_timeouts: false,
             verbose: false,
@@ -86,6 +89,12 @@ impl Options {
         Self { has_lasting_fault: true, nodes_min: 5, nodes_max: 12, ..Self::new(seed) }
     }
 
+    /// The defaults for a seed with NAT.
+    #[must_use]
+    pub fn translated(seed: u64) -> Self {
+        Self { is_translated: true, nodes_min: 4, nodes_max: 12, ..Self::new(seed) }
+    }
+
     /// The defaults for a seed with releases.
     #[must_use]
     pub fn releases(seed: u64) -> Self {
@@ -100,6 +109,7 @@ impl Options {
             (true, _) => " --volumes",
             _ if self.releases => " --releases",
             _ if self.has_lasting_fault => " --lasting",
+            _ if self.is_translated => " --translated",
             _ => "",
         };
         format!(

@@ -9,6 +9,7 @@ mod host;
 mod images;
 mod lasting;
 mod machine;
+mod nat;
 mod nodes;
 mod operations;
 mod overload;
@@ -18,6 +19,7 @@ mod replay;
 mod rotation;
 mod shared;
 mod split;
+mod translated;
 
 pub use blackout::{blackout, blackout_after_settling};
 pub use churn::churn;
@@ -58,6 +60,7 @@ const FAULTS: u64 = 1;
 const OPERATIONS: u64 = 2;
 const CLOCKS: u8 = 3;
 const LASTING: u64 = 9;
+const TRANSLATED: u64 = 10;
 /// The largest permanent rate error of a machine's clock.
 const RATED_PPM: i64 = 500;
 /// Datagrams queued for a paused node; further ones are dropped, as by a socket buffer.
@@ -90,6 +93,7 @@ pub(crate) enum Ev {
     Steal { node: usize, ends: u64 },
     Fetched { node: usize, boot: u64, digest: String },
     Rekey,
+    Router,
     Volumes(Box<shared::Event>),
     Releases(Box<releases::Event>),
     Slice { host: u64, task: host::Task },
@@ -145,6 +149,7 @@ pub struct World {
     /// How often a node has seen another one as dead.
     deaths: u64,
     lasting: Option<lasting::LastingFault>,
+    translation: Option<translated::Translation>,
     /// A reused buffer.
     spare: Vec<Effect>,
 }
@@ -201,6 +206,7 @@ impl World {
             host: None,
             deaths: 0,
             lasting: None,
+            translation: None,
             spare: Vec::new(),
         }
     }
@@ -212,6 +218,9 @@ impl World {
         }
         if self.options.releases {
             self.prepare_projects();
+        }
+        if self.options.is_translated {
+            self.prepare_translation();
         }
         for node in 0..self.machines.len() {
             let at = self.now + self.rng.next_u64() % S;
@@ -275,6 +284,10 @@ impl World {
             }
             if let Err(wrong) = wrong {
                 self.violate(format!("whole, and then not any more: {wrong}"));
+            } else if self.options.is_translated
+                && let Err(wrong) = self.check_translation()
+            {
+                self.violate(wrong);
             }
         }
         self.into_report(healed_ms)
@@ -397,6 +410,7 @@ impl World {
             Ev::Forget { node } => self.forget(node),
             Ev::Steal { node, ends } => self.steal(node, ends),
             Ev::Fetched { node, boot, digest } => self.fetched(node, boot, &digest),
+            Ev::Router => self.router_fault(),
             Ev::Rekey => self.rekey_step(),
             Ev::Volumes(event) => self.volume_event(*event),
             Ev::Releases(event) => self.release_event(*event),

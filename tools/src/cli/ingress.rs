@@ -51,6 +51,12 @@ pub struct IngressSet {
     /// Program on the nodes that moves a routed address, run as PROGRAM acquire ADDRESS NODE
     #[arg(long, value_name = "PROGRAM")]
     pub address_hook: Option<String>,
+    /// Announce the floating addresses by BGP, from the nodes that have `bgp.peers` [default: off]
+    #[arg(long, value_name = "on|off", value_parser = ["on", "off", ""], hide_possible_values = true)]
+    pub bgp: Option<String>,
+    /// Image with BIRD for --bgp [default: one made from Debian's package]
+    #[arg(long, value_name = "IMAGE")]
+    pub bgp_image: Option<String>,
     /// Open published ports to IPv6 clients, and let pods use IPv6 outside [default: off]
     #[arg(long, value_name = "on|off", value_parser = ["on", "off", ""], hide_possible_values = true)]
     pub ipv6: Option<String>,

@@ -60,7 +60,7 @@ const ADDRESS_COLUMNS: &[Column<FloatingAddress>] = &[
 ];
 
 async fn list_addresses(context: &Context, format: Format) -> Result<()> {
-    let addresses = floating::list(context, &ingress::settings(context).await?.addresses).await?;
+    let addresses = floating::list(context, &ingress::settings(context).await?).await?;
     output::list(format, &addresses, ADDRESS_COLUMNS, |it| it.address.clone())
 }
 
@@ -118,6 +118,8 @@ fn changes(args: &IngressSet) -> Changes {
         addresses: args.address.clone(),
         pool: args.pool.clone(),
         address_hook: args.address_hook.clone(),
+        bgp: args.bgp.as_ref().map(|switch| switch == "on"),
+        bgp_image: args.bgp_image.clone(),
         ipv6: args.ipv6.as_ref().map(|switch| switch == "on"),
         trusted_proxies: args.trusted_proxies.clone(),
         acme_directory: args.acme_directory.clone(),
@@ -141,6 +143,7 @@ fn show(format: Format, settings: &IngressSettings) -> Result<()> {
         ),
         ("pool", Vec::from_iter(settings.pool().iter().map(ToString::to_string)).join(",")),
         ("address_hook", settings.address_hook.clone()),
+        ("bgp", if settings.bgp { "on" } else { "" }.to_owned()),
         ("ipv6", if settings.ipv6 { "on" } else { "" }.to_owned()),
         ("trusted_proxies", ranges(&settings.trusted_proxies).join(",")),
         ("acme_directory", settings.directory().to_owned()),

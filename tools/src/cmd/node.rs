@@ -72,6 +72,12 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
     line("node", &format!("{} ({}{})", node.name, node.state, states(&node)));
     line("version", &format!("{} (boot {})", node.version, node.boot));
     line("address", &node.address);
+    let further = node.nat_addresses.iter().chain(&node.other_addresses);
+    line("advertise", &Vec::from_iter(further.map(ToString::to_string)).join(", "));
+    line(
+        "nat",
+        if node.is_outbound_only() { "it connects out, and has no forwarded address" } else { "" },
+    );
     line("api", &node.api);
     line("pods", &format!("{}, addresses from {}", node.pods, node.prefix));
     line("kernel", &node.kernel);

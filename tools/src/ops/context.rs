@@ -281,7 +281,8 @@ impl Context {
     pub async fn without_relay(&self, endpoint: Endpoint) -> Result<Endpoint> {
         let Endpoint::Via { node, tls, .. } = endpoint.transport() else { return Ok(endpoint) };
         let Nodes { nodes, .. } = self.endpoint.get(&routes::nodes()).await?;
-        let addr = nodes.iter().find(|it| it.name == *node).and_then(|it| it.api.parse().ok());
+        let own = nodes.iter().find(|it| it.name == *node);
+        let addr = own.and_then(|it| it.api_addresses().first().copied());
         let Some(addr) = addr else { return Ok(endpoint) };
         let direct = Endpoint::Https { addr, node: node.clone(), tls: tls.clone() };
         let (path, time) = (routes::status(), std::time::Duration::from_secs(3));

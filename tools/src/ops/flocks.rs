@@ -40,6 +40,11 @@ pub struct Host {
     pub name: String,
     /// The address that other nodes use.
     pub address: IpAddr,
+    /// Its further addresses, and those of them that NAT forwards to it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advertise: Vec<IpAddr>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub translated: Vec<IpAddr>,
     /// The name or address that `ssh` uses from this machine, if it differs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
@@ -50,12 +55,25 @@ pub struct Host {
 impl Host {
     /// Returns the candidate API addresses, the one that `ssh` uses first.
     fn addresses(&self) -> Vec<SocketAddr> {
-        let named = self.hostname.as_deref().map(|name| (name, API_PORT).to_socket_addrs());
-        let named = named.and_then(Result::ok).into_iter().flatten();
-        let mut addresses: Vec<SocketAddr> =
-            named.chain([SocketAddr::new(self.address, API_PORT)]).collect();
+        // Another machine may have the private address of one behind NAT.
+        let own = Some(self.address).filter(|_| self.translated.is_empty());
+        let all =
+            host_addresses(self.hostname.as_deref()).into_iter().chain(self.translated.clone());
+        let mut addresses = Vec::from_iter(all.chain(own).map(|ip| SocketAddr::new(ip, API_PORT)));
         addresses.dedup();
         addresses
+    }
+
+    /// Machines in different networks may have the same private address.
+    #[must_use]
+    pub fn is_same_machine(&self, other: &Self) -> bool {
+        self.address == other.address
+            && (self.hostname == other.hostname || self.translated == other.translated)
+    }
+
+    /// All addresses at which other nodes may reach it.
+    pub fn seeds(&self) -> impl Iterator<Item = IpAddr> {
+        [self.address].into_iter().chain(self.advertise.iter().copied())
     }
 
     /// Returns an API address that accepts connections from this machine.
@@ -63,6 +81,13 @@ impl Host {
         first_open(self.addresses().into_iter().map(|address| ((), address)))
             .map(|((), address)| address)
     }
+}
+
+/// The addresses of a host name.
+#[must_use]
+pub fn host_addresses(name: Option<&str>) -> Vec<IpAddr> {
+    let found = name.and_then(|name| (name, 0).to_socket_addrs().ok());
+    found.into_iter().flatten().map(|addr| addr.ip()).collect()
 }
 
 impl Hosts {
@@ -88,9 +113,9 @@ impl Hosts {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Adds a node, replacing any entry with the same name or address.
+    /// Adds a node, replacing any entry with the same name or machine.
     pub fn put(&mut self, host: Host) {
-        self.nodes.retain(|known| known.name != host.name && known.address != host.address);
+        self.nodes.retain(|known| known.name != host.name && !known.is_same_machine(&host));
         self.nodes.push(host);
     }
 }
@@ -271,7 +296,8 @@ mod tests {
 
     fn host(name: &str, address: &str, hostname: Option<&str>) -> Host {
         let address = address.parse().unwrap();
-        Host { name: name.into(), address, hostname: hostname.map(Into::into), ssh: name.into() }
+        let (hostname, advertise, translated) = (hostname.map(Into::into), Vec::new(), Vec::new());
+        Host { name: name.into(), address, advertise, translated, hostname, ssh: name.into() }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Host names, certificates and their settings.
 
+mod bgp;
 pub mod floating;
 pub mod hosts;
 
@@ -25,6 +26,8 @@ const PARALLEL_MAX: usize = 8;
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `quelea run` waits for a certificate.
 const CERTIFICATE_WAIT: Duration = Duration::from_secs(20);
+/// Until then the nodes' reports may be of the earlier way of announcing the addresses.
+const SWITCH_TIME: Duration = Duration::from_secs(3);
 /// Renewal requests in the settings; the oldest is dropped.
 const REQUESTS_MAX: usize = 32;
 
@@ -37,6 +40,9 @@ pub struct Changes {
     pub pool: Option<Vec<String>>,
     /// The path on the nodes of the program that moves them.
     pub address_hook: Option<String>,
+    /// Whether nodes announce them by BGP, and the image with BIRD.
+    pub bgp: Option<bool>,
+    pub bgp_image: Option<String>,
     pub ipv6: Option<bool>,
     /// The ranges whose `X-Forwarded-*` headers count.
     pub trusted_proxies: Option<Vec<String>>,
@@ -71,18 +77,34 @@ pub async fn set(context: &Context, args: &Changes) -> Result<IngressSettings> {
     let old = settings(context).await?;
     let mut new = old.clone();
     apply(&mut new, args)?;
-    let added =
-        Vec::from_iter(new.addresses.iter().filter(|ip| !old.addresses.contains(ip)).copied());
-    if !added.is_empty() {
-        floating::check(context, &added).await?;
+    let is_added = |ip: &&IpAddr| !old.addresses.contains(ip);
+    let added = Vec::from_iter(new.addresses.iter().filter(is_added).copied());
+    floating::check(context, &added).await?;
+    if new.bgp && (args.bgp.is_some() || args.bgp_image.is_some()) {
+        bgp::deploy(context, args.bgp_image.as_deref()).await?;
+    }
+    // With another way of announcing them, all need new holders.
+    let awaited = if new.bgp == old.bgp { added.clone() } else { new.addresses.clone() };
+    if !awaited.is_empty() {
         // The old addresses go on serving until the new ones have holders.
-        set_addresses(context, [&old.addresses[..], &added].concat(), new.address_hook).await?;
-        if let Err(error) = floating::await_holders(context, &added).await {
-            set_addresses(context, old.addresses, old.address_hook).await?;
+        let addresses = [&old.addresses[..], &added].concat();
+        set_addresses(context, &IngressSettings { addresses, ..new.clone() }).await?;
+        if new.bgp != old.bgp {
+            tokio::time::sleep(SWITCH_TIME).await;
+        }
+        let awaited = IngressSettings { addresses: awaited, ..new };
+        if let Err(error) = floating::await_holders(context, &awaited).await {
+            set_addresses(context, &old).await?;
+            if !old.bgp {
+                bgp::remove(context).await?;
+            }
             return Err(error.context("the ingress settings are unchanged"));
         }
     }
     let new = update(context, |settings, _| apply(settings, args)).await?;
+    if args.bgp == Some(false) {
+        bgp::remove(context).await?;
+    }
     let removed = Vec::from_iter(old.pool().into_iter().filter(|ip| !new.pool().contains(ip)));
     if !removed.is_empty() {
         let apps = context.records("s/").await?;
@@ -107,9 +129,11 @@ fn lost_address(spec: &sched::Spec, removed: &[std::net::Ipv4Addr]) -> Option<St
     ))
 }
 
-async fn set_addresses(context: &Context, addresses: Vec<IpAddr>, hook: String) -> Result<()> {
+/// Stores the floating addresses of `from`, and the way in which they are announced.
+async fn set_addresses(context: &Context, from: &IngressSettings) -> Result<()> {
     let change = |settings: &mut IngressSettings, _| {
-        (settings.addresses, settings.address_hook) = (addresses, hook);
+        let IngressSettings { addresses, address_hook, bgp, .. } = from.clone();
+        (settings.addresses, settings.address_hook, settings.bgp) = (addresses, address_hook, bgp);
         Ok(())
     };
     update(context, change).await.map(drop)
@@ -285,6 +309,12 @@ fn apply(settings: &mut IngressSettings, args: &Changes) -> Result<()> {
     set(&mut settings.dns_hook, &args.dns_hook);
     set(&mut settings.address_hook, &args.address_hook);
     settings.ipv6 = args.ipv6.unwrap_or(settings.ipv6);
+    settings.bgp = args.bgp.unwrap_or(settings.bgp);
+    ensure!(settings.bgp || args.bgp_image.is_none(), "--bgp-image needs --bgp on");
+    ensure!(
+        !settings.bgp || settings.address_hook.is_empty(),
+        "addresses move either by BGP or by a hook; pass --bgp off or --address-hook ''"
+    );
     if settings.directory == "staging" {
         settings.directory = STAGING.into();
     }

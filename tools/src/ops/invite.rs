@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Result, ensure};
 use client::routes;
 use client::types::{GossipKeys, Node, Nodes};
 use hyper::Method;
@@ -15,6 +15,8 @@ use super::node::{self, is_free};
 
 /// How many nodes the command names; one of them has to be reachable.
 const NODES_MAX: usize = 2;
+/// The addresses of each.
+const ADDRESSES_MAX: usize = 4;
 
 /// A node that the new machine can contact.
 struct Seed {
@@ -47,16 +49,14 @@ pub async fn invite(
     let trust = context.trust().await?;
     let seed = |node: &Node| {
         let public = trust.node(&node.name)?.public.try_into().ok()?;
-        Some(Seed { addr: node.api.parse().ok()?, public })
+        let addresses = node.api_addresses().into_iter().take(ADDRESSES_MAX);
+        Some(Vec::from_iter(addresses.map(|addr| Seed { addr, public })))
+            .filter(|it| !it.is_empty())
     };
-    let (contacted, others): (Vec<&Node>, Vec<&Node>) = known
-        .nodes
-        .iter()
-        .filter(|node| node.state == "alive")
-        .partition(|node| node.name == known.answered_by);
-    let seeds: Vec<Seed> =
-        contacted.into_iter().chain(others).filter_map(seed).take(NODES_MAX).collect();
-    let first = seeds.first().context("no node has announced its API address yet: try again")?;
+    let mut nodes = Vec::from_iter(known.nodes.iter().filter(|node| node.state == "alive"));
+    nodes.sort_by_key(|node| (node.is_outbound_only(), node.name != known.answered_by));
+    let seeds = Vec::from_iter(nodes.into_iter().filter_map(seed).take(NODES_MAX).flatten());
+    ensure!(!seeds.is_empty(), "no node has announced its API address yet: try again");
     let invited = if bundle.authority().is_ok() {
         bundle.invite(name, labels, valid_ms)?
     } else {
@@ -65,24 +65,32 @@ pub async fn invite(
         bundle.invite_with(name, labels, valid_ms, &Ring::from_text(&keys.ring)?)?
     };
     let half = base64::encode_url(&invited.half);
-    let by_curl = by_curl(first, &seeds, &invited.ticket, &half);
+    let by_curl = by_curl(&seeds, &invited.ticket, &half);
     let installed = installed(&seeds, &invited.ticket, &half);
     Ok(Invitation { expires_ms: invited.expires_ms, by_curl, installed })
 }
 
 /// The command for any machine. `curl` pins the nodes' public keys. The secret half of the invite
 /// is passed in the environment, so `curl` does not send it.
-fn by_curl(first: &Seed, seeds: &[Seed], ticket: &str, half: &str) -> String {
-    // `curl` expands braces, but not with IPv6 addresses in them.
-    let plain = seeds.iter().all(|seed| seed.addr.is_ipv4()) && seeds.len() > 1;
-    let seeds = if plain { seeds } else { std::slice::from_ref(first) };
-    let pins: Vec<String> = seeds.iter().map(|seed| curl_pin(&seed.public)).collect();
-    let addrs: Vec<String> = seeds.iter().map(|seed| seed.addr.to_string()).collect();
-    let host = if plain { format!("{{{}}}", addrs.join(",")) } else { addrs.concat() };
-    format!(
-        "curl -sSk --connect-timeout 5 --pinnedpubkey '{}' 'https://{host}/join/{ticket}' | QUELEA_INVITE={half} sh",
-        pins.join(";")
-    )
+fn by_curl(seeds: &[Seed], ticket: &str, half: &str) -> String {
+    let mut pins = Vec::from_iter(seeds.iter().map(|seed| curl_pin(&seed.public)));
+    pins.dedup();
+    let curl = |host: &str| {
+        let pins = pins.join(";");
+        format!(
+            "curl -sSk --connect-timeout 5 --pinnedpubkey '{pins}' 'https://{host}/join/{ticket}'"
+        )
+    };
+    let addrs = Vec::from_iter(seeds.iter().map(|seed| seed.addr.to_string()));
+    let download = match addrs.as_slice() {
+        [one] => curl(one),
+        // `curl` expands braces, but not with IPv6 addresses in them, and tries every address.
+        _ if seeds.len() == pins.len() && seeds.iter().all(|seed| seed.addr.is_ipv4()) => {
+            curl(&format!("{{{}}}", addrs.join(",")))
+        }
+        _ => format!("for a in '{}'; do {} && break; done", addrs.join("' '"), curl("'\"$a\"'")),
+    };
+    format!("{download} | QUELEA_INVITE={half} sh")
 }
 
 fn installed(seeds: &[Seed], ticket: &str, half: &str) -> String {
@@ -97,19 +105,15 @@ mod tests {
 
     #[test]
     fn the_line_names_two_nodes_and_their_keys() {
-        let seed = |addr: &str| Seed { addr: addr.parse().unwrap(), public: [1; 32] };
-        let seeds = [seed("10.0.0.1:7402"), seed("10.0.0.2:7402")];
-        let line = by_curl(&seeds[0], &seeds, "TICKET", "HALF");
+        let seed = |addr: &str, key| Seed { addr: addr.parse().unwrap(), public: [key; 32] };
+        let seeds = [seed("10.0.0.1:7402", 1), seed("10.0.0.2:7402", 2)];
+        let line = by_curl(&seeds, "TICKET", "HALF");
         assert!(line.contains("'https://{10.0.0.1:7402,10.0.0.2:7402}/join/TICKET'"), "{line}");
         assert_eq!(line.matches("sha256//").count(), 2);
         assert!(line.ends_with("| QUELEA_INVITE=HALF sh"));
-        let line = by_curl(
-            &seed("[fd00::1]:7402"),
-            &[seed("[fd00::1]:7402"), seed("10.0.0.2:1")],
-            "T",
-            "H",
-        );
-        assert!(line.contains("'https://[fd00::1]:7402/join/T'"), "{line}");
+        let line = by_curl(&[seed("[fd00::1]:7402", 1), seed("10.0.0.2:1", 1)], "T", "H");
+        assert!(line.starts_with("for a in '[fd00::1]:7402' '10.0.0.2:1'; do curl"), "{line}");
+        assert_eq!(line.matches("sha256//").count(), 1);
         assert_eq!(installed(&seeds, "T", "H").matches("@10.0.0.").count(), 2);
     }
 }

@@ -84,20 +84,25 @@ pub async fn grant_api(context: &Context) -> Result<()> {
          with `quelea node upgrade --all`",
         outdated.join(", ")
     );
+    grant(context, API).await
+}
+
+/// Has all nodes grant a host access to [`NAMESPACE`], and waits until one does.
+pub async fn grant(context: &Context, word: &str) -> Result<()> {
     let key = Key::NodeSettings(NodeSettings::ALL).to_string();
     let last = context.record(&key).await?;
     let body = last.as_ref().and_then(|last| last.body.as_deref());
     let old = body.map(NodeSettings::decode).transpose()?.unwrap_or_default();
     let (mut new, change) =
-        (old.clone(), format!("grants.namespace.{NAMESPACE}.host_access+={API}"));
+        (old.clone(), format!("grants.namespace.{NAMESPACE}.host_access+={word}"));
     setup::settings::change(&mut new.values, &change)?;
     if new != old {
         context
             .submit(&context.operator()?.record(&key, last.as_ref(), Some(new.encode())))
             .await?;
-        context.note(format!("all nodes now grant the host access `{API}` to {NAMESPACE}"));
+        context.note(format!("all nodes now grant the host access `{word}` to {NAMESPACE}"));
     }
-    let demand = Demand::HostAccess { namespace: NAMESPACE.into(), word: API.into() };
+    let demand = Demand::HostAccess { namespace: NAMESPACE.into(), word: word.into() };
     let start = Instant::now();
     loop {
         let offers: Offers = context.endpoint.get(&routes::offers(NAMESPACE)).await?;

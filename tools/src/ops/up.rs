@@ -18,6 +18,7 @@ use client::routes;
 use client::types::Nodes;
 use compact::{BTreeMap, BTreeSet};
 use identity::range;
+use setup::service::addresses;
 use setup::service::check::{Level, findings};
 use setup::service::facts::Facts;
 use setup::service::plan::{self, Plan};
@@ -86,9 +87,10 @@ pub fn install(args: &Options, target: &Target) -> Result<Nodes> {
         runtime.block_on(check_names(&options, &machines, args.replace))?;
     }
     // Reject invalid labels before the flock is created.
-    let others: Vec<IpAddr> = hosts.nodes.iter().map(|host| host.address).collect();
-    let others = [machines.iter().map(|machine| machine.host.address).collect(), others].concat();
-    let node_file = |host: &Host| plan::node_toml(&host.name, host.address, &others, &labels);
+    let all = Vec::from_iter(machines.iter().map(|it| it.host.clone()).chain(hosts.nodes.clone()));
+    let node_file = |host: &Host| {
+        plan::node_toml(&host.name, (host.address, &host.advertise), &seeds(host, &all), &labels)
+    };
     for machine in &machines {
         node_file(&machine.host)?;
     }
@@ -107,7 +109,7 @@ pub fn install(args: &Options, target: &Target) -> Result<Nodes> {
         reporter.note(&recovery::advice(&recovery_file));
     }
     for Machine { ssh, host, .. } in machines.iter().filter(|it| it.plan.has_moved) {
-        ssh.script(&plan::readdress(host.address, &others))?;
+        ssh.script(&plan::readdress(host.address, &host.advertise, &seeds(host, &all)))?;
     }
     let credentials = machines
         .iter()
@@ -121,12 +123,25 @@ pub fn install(args: &Options, target: &Target) -> Result<Nodes> {
         reporter.note(&outcome(machine, !labels.is_empty()));
     }
     check_firewalls(&machines, reporter);
+    ready::introduce(&runtime, &dir, &machines, &hosts);
     start::all(&runtime, &dir, &machines, &hosts, &files)?;
     let context = Context::find(&flocks::choose(options)?)?;
     runtime.block_on(async {
         ready::seen_by(&context.endpoint, &machines).await;
         super::list::nodes(&context).await
     })
+}
+
+/// The addresses of the other hosts, with those first that can be reached from another network.
+fn seeds(own: &Host, hosts: &[Host]) -> Vec<IpAddr> {
+    let is_private = |ip: IpAddr| match ip {
+        IpAddr::V4(ip) => ip.is_private(),
+        IpAddr::V6(ip) => ip.is_unique_local(),
+    };
+    let mut others = Vec::from_iter(hosts.iter().filter(|host| host.name != own.name));
+    others.sort_by_key(|host| host.translated.is_empty() && is_private(host.address));
+    let mut seen = BTreeSet::new();
+    others.into_iter().flat_map(Host::seeds).filter(|ip| seen.insert(*ip)).collect()
 }
 
 /// Warns of blocked ports, if a machine is new and any has a firewall. The test packets need
@@ -246,7 +261,23 @@ fn inspect_hosts(
             ));
             continue;
         };
-        if let Some(other) = machines.iter().find(|machine| machine.host.address == address) {
+        let hostname = ssh::hostname(name).filter(|host| *host != address.to_string());
+        let outside = flocks::host_addresses(hostname.as_deref());
+        let host = Host {
+            name: String::new(),
+            address,
+            advertise: addresses::further(&facts, address, &outside),
+            translated: addresses::translated(&facts, address, &outside),
+            hostname,
+            ssh: name.clone(),
+        };
+        let is_same = |it: &&Machine| {
+            let is_twin = it.host.address == address && it.facts.hostname == facts.hostname;
+            // Once by its private address, and once by the public one.
+            it.host.is_same_machine(&host)
+                || (is_twin && it.host.translated.is_empty() != host.translated.is_empty())
+        };
+        if let Some(other) = machines.iter().find(is_same) {
             reasons.push(format!("{name} is the same machine as {}", other.ssh.host));
             continue;
         }
@@ -258,8 +289,6 @@ fn inspect_hosts(
                         .filter(|finding| finding.level == Level::Warning)
                         .for_each(|finding| reporter.note(&format!("{name}: {}", finding.words())));
                 }
-                let hostname = ssh::hostname(name).filter(|host| *host != address.to_string());
-                let host = Host { name: String::new(), address, hostname, ssh: name.clone() };
                 machines.push(Machine { ssh, facts, plan, host });
             }
             Err(refusals) => {
@@ -287,7 +316,7 @@ fn name_all(
             Some(Ok(file)) if !machine.plan.credentials => file.name.clone(),
             _ => None,
         };
-        let known = hosts.nodes.iter().find(|host| host.address == machine.host.address);
+        let known = hosts.nodes.iter().find(|host| host.is_same_machine(&machine.host));
         let name = own
             .or_else(|| known.map(|host| host.name.clone()))
             .or_else(|| replace.then(|| plan::name(&machine.facts.hostname, &BTreeSet::new())))

@@ -139,7 +139,7 @@ fn join_n3(flock: &Flock, line: &str) -> Result<(), String> {
     let admission = beside_n1(flock, |runtime| {
         runtime.block_on(node.post::<Admission>(&routes::join(words[3]), &()))
     });
-    let Admission { half: other, mut given } = admission.map_err(|error| error.to_string())?;
+    let Admission { half: other, mut given, .. } = admission.map_err(|error| error.to_string())?;
     let key = identity::invite::node_key(&half, &hex::decode_array(&other).unwrap());
     given.files.insert("node.key".into(), pki::ed25519::key_pem(&key));
     identity::transfer::write(&flock.run_dir().join("nodes/n3/credentials"), &given.files).unwrap();

@@ -58,6 +58,7 @@ mod registry;
 mod releases;
 mod repairs;
 mod revisions;
+mod routed;
 mod scheduled_backups;
 mod scheduling;
 mod serve;

@@ -12,7 +12,7 @@ use crate::up::Machines;
 
 const CLONE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-fn boot(test: &str, count: usize) -> Machines {
+pub(crate) fn boot(test: &str, count: usize) -> Machines {
     let mut machines = Machines::new(test);
     (1..=count).for_each(|number| machines.boot(&format!("n{number}")));
     for number in 1..=count {
@@ -22,12 +22,13 @@ fn boot(test: &str, count: usize) -> Machines {
 }
 
 /// Runs a script with the functions of `lab.sh` in an empty directory, and returns its output.
-fn in_lab(machines: &Machines, script: &str) -> String {
+pub(crate) fn in_lab(machines: &Machines, script: &str) -> String {
     let empty = machines.flock.dir.join("empty");
     std::fs::create_dir(&empty).unwrap();
     let script = format!(". \"$CLONE/tools/tests/flock/manual/lab.sh\"\n{script}");
     let mut shell = machines.command("bash");
     shell.args(["-c", &script]).current_dir(empty).env("CLONE", CLONE).envs(CREDENTIALS);
+    shell.env("MACHINES", machines.pids());
     let CommandOutput { code, out, err } = shell.output().unwrap().into();
     println!("{out}{err}");
     assert_eq!(code, 0, "a command has failed");
@@ -91,7 +92,7 @@ fn an_upgrade_restarts_no_pod() {
 }
 
 #[test]
-fn public_servers_form_a_flock_and_an_office_joins_as_a_site() {
+fn servers_at_three_providers_and_an_office_form_one_flock() {
     follow(&boot("guide-providers", 4), "guides/providers");
 }
 

@@ -131,6 +131,11 @@ impl Machines {
         said.out
     }
 
+    /// The processes whose network namespaces are the machines', separated by spaces.
+    pub(crate) fn pids(&self) -> String {
+        Vec::from_iter(self.running.iter().map(|child| child.id().to_string())).join(" ")
+    }
+
     /// Imports the image `hello`.
     pub(crate) fn import_hello(&self) {
         self.ok(&["image", "import", &self.flock.pack_hello("hello").unwrap()]);

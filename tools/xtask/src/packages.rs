@@ -21,7 +21,8 @@ use crate::{run, sudo};
 pub(crate) type Requirement<'a> = (&'a str, &'a str);
 
 /// The packages that are unpacked, each with the prefixes of the dependencies that go with it.
-const UNPACKED: [(&str, &[&str]); 8] = [
+const UNPACKED: [(&str, &[&str]); 9] = [
+    ("frr", &[]),
     ("glewlwyd", &["glewlwyd-common"]),
     ("avahi-daemon", &[]),
     ("prometheus-node-exporter", &[]),

@@ -11,7 +11,8 @@ use crate::run;
 use crate::test::{Run, Tier};
 
 /// The default tier: fixed seeds, few enough for the unoptimised simulator of the tests' build.
-const SHORT: [(&str, &str); 5] = [
+const SHORT: [(&str, &str); 6] = [
+    ("translated", "--translated --start 5000 --seeds 2 --nodes 6 --seconds 10"),
     ("releases", "--releases --start 5000 --seeds 6 --nodes 3 --seconds 30"),
     ("lasting", "--lasting --start 5000 --seeds 4 --nodes 5 --seconds 10"),
     ("dense", "--start 5000 --seeds 3 --nodes 3..7"),
@@ -37,7 +38,8 @@ const FIXED: [(&str, &str); 7] = [
 const LONG: &str = "--seeds 204 --seconds 3600 --pace 5";
 
 /// The sets whose seeds differ from day to day.
-const NEW: [(&str, &str); 5] = [
+const NEW: [(&str, &str); 6] = [
+    ("new-translated", "--translated --seeds 500"),
     ("new-releases", "--releases --seeds 2000"),
     ("new-lasting", "--lasting --seeds 1000"),
     ("new-dense", "--seeds 1000"),

@@ -1,5 +1,7 @@
 //! The response to a redeemed invite; see [`identity::invite`].
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 use crate::types::Adopt;
@@ -12,4 +14,7 @@ pub struct Admission {
     pub half: String,
     /// Its credentials, except `node.key`.
     pub given: Adopt,
+    /// The machine's address as the node sees it, if NAT has changed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<IpAddr>,
 }

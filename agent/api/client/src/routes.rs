@@ -411,6 +411,11 @@ routes! {
     "Network" {
         /// Lists this node's overlay peers.
         NetPeers, net_peers(): GET "/v1/net/peers", Operator, Never, "" => "[NetPeer]";
+        /// Tries the ports to and from the nearest peers, or to `node`. Needs the verb `node`.
+        NetCheck, net_check(): POST "/v1/net/check", Member, Never, "?node" => "NetCheck";
+        /// Has this node contact a new one, which may be unable to reach it.
+        NetSeeds, net_seeds(): POST "/v1/net/seeds",
+            Grant(Verb::Node), Entry("introduce", "node/{self}"), "array of gossip addresses" => "";
         /// Lists the connections to services that this node tracks.
         NetFlows, net_flows(): GET "/v1/net/flows", Operator, Never, "" => "[Flow]";
         /// Reports whether network policy lets a connection pass.
@@ -468,7 +473,7 @@ routes! {
         JoinBinary, join_binary(ticket): GET "/join/{ticket}/quelead",
             Invite, Never, "" => "the quelead binary";
         /// Joins the calling machine to the flock with a single-use invite.
-        Join, join(ticket): POST "/join/{ticket}", Invite, Never, "" => "Admission";
+        Join, join(ticket): POST "/join/{ticket}", Invite, Never, "?address" => "Admission";
         /// Describes a machine that belongs to no flock.
         StrangerCard, stranger_card(): GET "/v1/stranger", Unadopted, Never, "" => "Card";
         /// Makes a machine that has not joined a flock yet a node of the caller's flock.

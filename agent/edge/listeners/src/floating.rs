@@ -1,5 +1,7 @@
 //! The thread that holds floating addresses. [`wiring::floating`] decides.
 
+mod bgp;
+mod bird;
 mod hook;
 
 use std::io;
@@ -14,6 +16,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use sched::record::{FloatingReport, FloatingRole};
 use wiring::floating::{Action, Election, HANG_US, LEAVING, Link, Peer, View, rank};
 
+use self::bgp::Speaker;
+pub use self::bird::Settings as BirdSettings;
 use self::hook::Hook;
 
 const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
@@ -36,6 +40,9 @@ pub struct Plan {
     pub addresses: BTreeMap<IpAddr, (Vec<Peer>, u8)>,
     /// The program that moves routed addresses; empty if they are announced on a link.
     pub hook: String,
+    /// The flock announces its addresses by BGP, and this node does if it has the settings.
+    pub uses_bgp: bool,
+    pub bird: Option<BirdSettings>,
 }
 
 /// This node's state of one address.
@@ -50,6 +57,7 @@ struct Mailbox {
     /// When the core thread last showed that it runs.
     polled: Instant,
     statuses: BTreeMap<IpAddr, Status>,
+    lost_sessions: Vec<(String, String)>,
 }
 
 /// The handle of the thread. Dropping it gives up all addresses.
@@ -64,7 +72,8 @@ impl Thread {
     /// The thread or its netlink socket cannot be created.
     pub fn start(node: String, plan: Plan) -> io::Result<Self> {
         let (plan, polled, statuses) = (Arc::new(plan), Instant::now(), BTreeMap::new());
-        let mailbox = Arc::new(Mutex::new(Mailbox { plan, polled, statuses }));
+        let mailbox =
+            Arc::new(Mutex::new(Mailbox { plan, polled, statuses, lost_sessions: Vec::new() }));
         let (host, weak) = (Host::open()?, Arc::downgrade(&mailbox));
         let thread = std::thread::Builder::new().name("floating".into()).stack_size(STACK_BYTES);
         thread.spawn(move || run(&node, host, &weak))?;
@@ -82,27 +91,39 @@ impl Thread {
         mailbox.polled = Instant::now();
         mailbox.statuses.clone()
     }
+
+    /// The BGP peers without a session, each with the reason.
+    #[must_use]
+    pub fn lost_sessions(&self) -> Vec<(String, String)> {
+        lock(&self.0).lost_sessions.clone()
+    }
 }
 
 fn run(node: &str, mut host: Host, mailbox: &Weak<Mutex<Mailbox>>) {
     let (started, firewall) = (Instant::now(), HostNetwork::default());
     let mut addresses = BTreeMap::<IpAddr, Address>::new();
+    let mut speaker = Speaker::default();
     while let Some(mailbox) = mailbox.upgrade() {
         let (plan, silence) = {
             let mailbox = lock(&mailbox);
             (mailbox.plan.clone(), mailbox.polled.elapsed())
         };
         let now_us = started.elapsed().as_micros() as u64;
-        for (ip, _) in addresses.extract_if(.., |ip, _| !plan.addresses.contains_key(ip)) {
+        let is_hanging = silence > Duration::from_micros(HANG_US);
+        let is_gone = |ip: &IpAddr| plan.uses_bgp || !plan.addresses.contains_key(ip);
+        for (ip, _) in addresses.extract_if(.., |ip, _| is_gone(ip)) {
             // It expires anyway.
             let _ = host.release(ip);
         }
         let mut statuses = BTreeMap::new();
-        for (ip, (peers, penalty)) in &plan.addresses {
+        match plan.uses_bgp {
+            true => statuses = speaker.step(now_us, &plan, is_hanging, &mut host),
+            false => speaker.release_all(&mut host),
+        }
+        for (ip, (peers, penalty)) in plan.addresses.iter().filter(|_| !plan.uses_bgp) {
             let address = addresses.entry(*ip).or_insert_with(|| {
                 Address::new(now_us, *ip, node, &mut host, !plan.hook.is_empty())
             });
-            let is_hanging = silence > Duration::from_micros(HANG_US);
             let link = address.link(now_us, &mut host, !plan.hook.is_empty());
             let link = if is_hanging { Link::Down } else { link };
             let view = View { link, peers, penalty: *penalty };
@@ -111,8 +132,10 @@ fn run(node: &str, mut host: Host, mailbox: &Weak<Mutex<Mailbox>>) {
         // An address that the machine has as its own keeps its services.
         let all = addresses.iter().filter(|(_, address)| !address.survey.is_own);
         let is_closed = |it: &Address| it.election.is_handing_over() && plan.hook.is_empty();
-        firewall.set_floating(all.map(|(ip, address)| (*ip, is_closed(address))).collect());
+        let all = all.map(|(ip, address)| (*ip, is_closed(address)));
+        firewall.set_floating(all.chain(speaker.guarded(now_us)).collect());
         lock(&mailbox).statuses = statuses;
+        lock(&mailbox).lost_sessions = speaker.lost_sessions(now_us, &plan);
         drop(mailbox);
         let sockets = addresses.values().filter_map(|address| address.socket.as_ref());
         let mut fds = Vec::from_iter(sockets.map(|socket| PollFd::new(socket, PollFlags::IN)));
@@ -120,6 +143,7 @@ fn run(node: &str, mut host: Host, mailbox: &Weak<Mutex<Mailbox>>) {
         let _ = poll(&mut fds, Some(&TICK));
     }
     addresses.keys().for_each(|ip| drop(host.release(*ip)));
+    speaker.release_all(&mut host);
     firewall.set_floating(Vec::new());
 }
 

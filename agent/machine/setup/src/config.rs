@@ -2,7 +2,7 @@
 //!
 //! [`NodeFile`] is `node.toml` as written; [`NodeConfig`] adds what was detected at boot.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use compact::{BTreeMap, Sort as _};
@@ -19,8 +19,10 @@ use crate::join;
 use crate::units;
 use crate::unknown_keys;
 
+mod bgp;
 mod error;
 
+pub use bgp::Bgp;
 pub use error::{ConfigError, TiebreakerError};
 
 /// UDP port of gossip and control.
@@ -38,6 +40,9 @@ pub struct NodeFile {
     /// The address at which peers reach this machine. Default: the one configured at boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
+    /// Further addresses at which peers may reach it: of other interfaces, or of NAT.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advertise: Vec<IpAddr>,
     /// Gossip addresses of any running nodes.
     #[serde(default, deserialize_with = "join::read")]
     pub join: Vec<SocketAddr>,
@@ -82,6 +87,8 @@ pub struct NodeFile {
     pub images: Images,
     #[serde(default)]
     pub registry: Registry,
+    #[serde(default, skip_serializing_if = "Bgp::is_empty")]
+    pub bgp: Bgp,
     /// Devices, host tools and filters that pods may have.
     #[serde(default)]
     pub grants: GrantsFile,
@@ -95,6 +102,7 @@ impl Default for NodeFile {
         Self {
             name: None,
             address: None,
+            advertise: Vec::new(),
             join: Vec::new(),
             discover: None,
             tiebreakers: None,
@@ -111,6 +119,7 @@ impl Default for NodeFile {
             ports: Ports::default(),
             images: Images::default(),
             registry: Registry::default(),
+            bgp: Bgp::default(),
             grants: GrantsFile::default(),
             before: toml::Table::new(),
         }
@@ -120,7 +129,7 @@ impl Default for NodeFile {
 /// In the run directory of a dev node: its published ports, as a JSON list of [`DevPorts`].
 pub const DEV_PORTS_FILE: &str = "ports.json";
 /// The first and the last port, whether they are for TCP, and their only address.
-pub type DevPorts = (u16, u16, bool, Option<std::net::Ipv4Addr>);
+pub type DevPorts = (u16, u16, bool, Option<Ipv4Addr>);
 
 /// The effective configuration: `node.toml`, with gaps filled from what was detected at boot.
 #[derive(Clone, Debug)]
@@ -132,6 +141,8 @@ pub struct NodeConfig {
     pub address: IpAddr,
     /// The source of the address, for display.
     pub address_from: String,
+    /// Its further addresses.
+    pub advertise: Vec<IpAddr>,
     /// Gossip addresses of any running nodes.
     pub join: Vec<SocketAddr>,
     pub discover: Discover,
@@ -149,6 +160,7 @@ pub struct NodeConfig {
     pub ports: Ports,
     pub images: Images,
     pub registry: Registry,
+    pub bgp: Bgp,
     /// Host resources that pods may use.
     pub grants: GrantsFile,
 }
@@ -334,6 +346,12 @@ impl NodeFile {
         if config.address.is_some_and(|address| address.is_unspecified()) {
             return Err(ConfigError::WildcardAddress);
         }
+        let is_usable =
+            |ip: &IpAddr| !(ip.is_unspecified() || ip.is_loopback() || ip.is_multicast());
+        if config.advertise.len() > gossip::ADDRESSES_MAX || !config.advertise.iter().all(is_usable)
+        {
+            return Err(ConfigError::Advertise);
+        }
         join::fill(&mut config.join, config.ports.gossip);
         config.labels = trimmed(&config.labels);
         check_labels(&config.labels)?;
@@ -350,6 +368,7 @@ impl NodeFile {
             return Err(ConfigError::Cpu { cpu });
         }
         config.grants.check()?;
+        config.bgp.check()?;
         Ok(config)
     }
 
@@ -402,6 +421,7 @@ impl NodeFile {
             name: self.name.clone().unwrap_or_else(|| name.to_owned()),
             address,
             address_from,
+            advertise: self.advertise.iter().copied().filter(|ip| *ip != address).collect(),
             join,
             discover: self.discover.or(boot.discover).unwrap_or_default(),
             tiebreakers: self.tiebreakers.clone().unwrap_or_else(|| vec![Tiebreaker::Gateway]),
@@ -415,6 +435,7 @@ impl NodeFile {
             ports: self.ports.clone(),
             images: self.images.clone(),
             registry: self.registry.clone(),
+            bgp: self.bgp.clone(),
             dev: self.dev,
             grants: self.grants.clone(),
         })
@@ -427,7 +448,7 @@ impl NodeConfig {
         self.tiebreakers = file.tiebreakers.unwrap_or_else(|| vec![Tiebreaker::Gateway]);
         self.log_level = file.log_level.unwrap_or_default();
         (self.capacity, self.images) = (file.capacity, file.images);
-        (self.registry, self.grants) = (file.registry, file.grants);
+        (self.registry, self.grants, self.bgp) = (file.registry, file.grants, file.bgp);
     }
 
     /// Warnings about likely mistakes: names that no spec or expression can refer to, and top-level
@@ -467,6 +488,16 @@ impl NodeConfig {
     /// Whether this node has no peers to wait for, and so may be the first of its flock.
     pub fn is_first(&self) -> bool {
         self.join.is_empty() && self.discover != Discover::On
+    }
+
+    /// What a socket for this address binds: all of the machine's, if the node has several.
+    pub fn listen_addr(&self, own: SocketAddr) -> SocketAddr {
+        let ip = match self.advertise.iter().chain([&self.address]).all(IpAddr::is_ipv4) {
+            _ if self.advertise.is_empty() => own.ip(),
+            true => Ipv4Addr::UNSPECIFIED.into(),
+            false => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        SocketAddr::new(ip, own.port())
     }
 
     pub fn overlay_addr(&self) -> SocketAddr {
@@ -511,7 +542,9 @@ mod tests {
         let defaults = toml::Value::try_from(NodeFile::default()).unwrap();
         let mut keys = Vec::new();
         for key in keys_of("") {
-            if key != "labels" && defaults.get(&key).is_some_and(toml::Value::is_table) {
+            // An empty `bgp` is not written, for earlier builds.
+            let is_table = key == "bgp" || defaults.get(&key).is_some_and(toml::Value::is_table);
+            if key != "labels" && is_table {
                 keys.extend(keys_of(&key).iter().map(|inner| format!("{key}.{inner}")));
             } else {
                 keys.push(key);

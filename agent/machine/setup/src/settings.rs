@@ -22,7 +22,10 @@ pub enum Shape {
 }
 
 /// The keys, without those of grants and sysctls.
-const KEYS: [(&str, Shape); 11] = [
+const KEYS: [(&str, Shape); 14] = [
+    ("bgp.asn", Shape::Scalar),
+    ("bgp.peer_asn", Shape::Scalar),
+    ("bgp.peers", Shape::List),
     ("capacity.cpu", Shape::Scalar),
     ("capacity.memory_mib", Shape::Scalar),
     ("capacity.pods", Shape::Scalar),

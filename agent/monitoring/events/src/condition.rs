@@ -195,6 +195,9 @@ Condition, ConditionReason, Impact;
     /// when that ends, or when the address is removed.
     FloatingAddressFailed: Failure { address: String, error: String }
         = "cannot hold the floating address {address}: {error}; change it with `quelea ingress set`";
+    /// A router does not get this node's announcements. `state` is BIRD's.
+    BgpSessionDown: Failure { peer: String, state: String }
+        = "no BGP session with {peer} ({state}); check the router, `quelea node settings` and `quelea logs quelea-system/bgp`";
     /// A published port is not served to IPv6 clients. It is retried every 5 s.
     Ipv6PortsFailed: Limitation { error: String }
         = "published ports are not open for IPv6: {error}";

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use compact::BTreeMap;
+use compact::{BTreeMap, Sort as _};
 use gossip::Trust as _;
 use identity::invite::Invite;
 use identity::{KEYRING_FILE, hex, read_text, rotation};
@@ -12,8 +12,9 @@ use records::{Key, KeyRecord};
 use super::Cluster;
 use crate::node::Error;
 
-/// Seeds given to a new node.
+/// Seeds given to a new node, and the further addresses of each.
 const SEEDS_MAX: usize = 8;
+const FURTHER_ADDRESSES_MAX: usize = 3;
 /// Operator keys given to a new node; it finds the others in the map.
 const OPERATORS_MAX: usize = 16;
 
@@ -55,9 +56,19 @@ impl Cluster {
 
     /// The gossip addresses at which a new node joins.
     pub(crate) fn seeds(&self) -> Vec<SocketAddr> {
-        let members = self.gossip().members().filter(|member| member.state.is_live());
-        let own = std::iter::once(self.config.gossip_addr());
-        own.chain(members.map(|member| member.addr)).take(SEEDS_MAX).collect()
+        let live = self.gossip().members().filter(|member| member.state.is_live());
+        let mut members = Vec::from_iter([self.gossip().me()].into_iter().chain(live));
+        let record = |member: &gossip::Member| self.nodes.get(&*member.name);
+        members.stable_sort_by_key(|it| record(it).is_some_and(|it| it.is_outbound_only()));
+        let mut seeds = Vec::new();
+        for member in members.into_iter().take(SEEDS_MAX) {
+            let reach = record(member).map(|record| &record.reach).into_iter();
+            let further = reach.flat_map(|it| it.translated.iter().chain(&it.local));
+            let further = further.take(FURTHER_ADDRESSES_MAX).copied();
+            seeds.push(member.addr);
+            seeds.extend(further.map(|ip| SocketAddr::new(ip, member.addr.port())));
+        }
+        seeds
     }
 
     /// The credential files of a new node, except its private key.

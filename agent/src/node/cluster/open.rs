@@ -28,8 +28,8 @@ pub(super) fn open(
     gossip.codec = Some(&records::ClaimCodec);
     let mut wanted = DriverConfig {
         name: config.name.clone(),
-        bind: config.gossip_addr(),
-        advertise: None,
+        bind: config.listen_addr(config.gossip_addr()),
+        advertise: Some(config.gossip_addr()),
         dir: Some(config.state.join("gossip")),
         gossip,
     };

@@ -103,7 +103,23 @@ pub(crate) fn path_condition(path: &BrokenPath, cluster: &Cluster) -> Condition 
     let mut peers = others.filter_map(|other| other.peer_of(path.faulty_node()));
     let is_one_link = peers.all(|peer| peer == from || peer == to);
     let is_broken = |port| cluster.sched.is_path_broken(from, to, port);
-    let cause = if [Port::Gossip, Port::Overlay, Port::Api].into_iter().all(is_broken) {
+    let is_outbound_only = |(node, peer): (&String, &String)| {
+        cluster
+            .nodes
+            .get(node)
+            .is_some_and(|it| it.is_outbound_only() && it.is_behind_nat_for(peer))
+    };
+    let families = |node: &String| {
+        let own = cluster.gossip().member(node).map(|member| member.addr.ip());
+        let reach = cluster.nodes.get(node).into_iter().map(|record| &record.reach);
+        let further = reach.flat_map(|it| it.local.iter().chain(&it.translated)).copied();
+        BTreeSet::from_iter(further.chain(own).map(|ip| ip.is_ipv4()))
+    };
+    let cause = if [(from, to), (to, from)].into_iter().all(is_outbound_only) {
+        "both are behind NAT, so forward the ports to one of them and set its `advertise`".into()
+    } else if families(from).iter().all(|family| !families(to).contains(family)) {
+        "one has only IPv4 and the other only IPv6, so add an address to `advertise`".into()
+    } else if [Port::Gossip, Port::Overlay, Port::Api].into_iter().all(is_broken) {
         "no port answers, so check the routes and firewalls between them".to_owned()
     } else if is_one_link {
         "other ports answer, so a firewall on either node or between them probably drops it".into()
@@ -122,8 +138,13 @@ pub(crate) fn path_condition(path: &BrokenPath, cluster: &Cluster) -> Condition 
     }
 }
 
-/// The round-trip time to a node, or the maximum if its API is unreachable.
+/// The round-trip time to a node, or the maximum if its API is unreachable. An unmeasured node
+/// comes between the near and the far ones.
 pub(crate) fn api_distance(node: &gossip::Member, cluster: &Cluster) -> u32 {
     let is_broken = cluster.sched.is_path_broken(cluster.name(), &node.name, Port::Api);
-    if is_broken { u32::MAX } else { node.rtt_us }
+    match node.rtt_us {
+        _ if is_broken => u32::MAX,
+        0 => super::routes::FAR_US[0],
+        rtt_us => rtt_us,
+    }
 }

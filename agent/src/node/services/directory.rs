@@ -95,14 +95,20 @@ impl BackendOptions {
     }
 
     /// Its distance is 0 unless the service prefers `near` ones.
-    fn backend(self, ip: Ipv4Addr, owner: &AddressOwner<'_>, cluster: &Cluster) -> Backend {
+    fn backend(
+        self,
+        ip: Ipv4Addr,
+        owner: &AddressOwner<'_>,
+        cluster: &Cluster,
+        network: &Network,
+    ) -> Backend {
         let Self { near, unready, drains } = self;
         let AddressOwner { ref record, suspect, is_unreachable } = *owner;
         let rack = |node: &str| cluster.nodes.get(node)?.labels.get("rack");
         let distance = match record.node.as_str() {
             node if !near || node == cluster.name() => 0,
             node if rack(node).is_some_and(|it| Some(it) == rack(cluster.name())) => 1,
-            _ => 2,
+            node => 2 + network.farness(node),
         };
         let is_ready = !is_unreachable
             && (cluster.sched.is_ready(record) || (unready && !record.state.is_over()));
@@ -132,14 +138,17 @@ fn patched(
         pods.drain(start..start + count);
     }
     for (ip, owner) in network.owners_among(&mut claims.into_iter(), cluster) {
-        pods.insert(pods.partition_point(|pod| pod.ip < ip), options.backend(ip, &owner, cluster));
+        pods.insert(
+            pods.partition_point(|pod| pod.ip < ip),
+            options.backend(ip, &owner, cluster, network),
+        );
     }
     App { pods: pods.into(), ..App::default() }
 }
 
 /// An entry with nothing but the replicas of an app that own an address.
 fn replicas(key: &AppKey, options: BackendOptions, cluster: &Cluster, network: &Network) -> App {
-    let pod = |ip, owner: &AddressOwner<'_>| options.backend(ip, owner, cluster);
+    let pod = |ip, owner: &AddressOwner<'_>| options.backend(ip, owner, cluster, network);
     let owners = network.address_owners(key, cluster);
     // An app has both kinds of pods while it changes from one to the other.
     if owners.values().any(|owner| owner.record.daemon) {

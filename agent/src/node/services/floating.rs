@@ -7,7 +7,7 @@ use events::{Condition, ConditionReason, Event};
 use listeners::floating::{self, Plan, Status};
 use records::IngressSettings;
 use sched::NodeRecord;
-use sched::record::FloatingRole;
+use sched::record::{FloatingReport, FloatingRole};
 use wiring::floating::{DRAINING, HANDOVER_US, LACKS_ROUTES, LEAVING, Liveness, Peer, rank};
 
 use crate::node::{Cluster, Machine, Outbox};
@@ -20,6 +20,9 @@ pub(super) struct FloatingAddresses {
     thread: Option<floating::Thread>,
     addresses: Vec<IpAddr>,
     hook: String,
+    uses_bgp: bool,
+    /// As last published: the node runs BIRD, and these of its sessions are down.
+    bgp: (bool, Vec<(String, String)>),
     /// Those of the addresses at which this node would not serve everything.
     incomplete: Vec<IpAddr>,
     statuses: BTreeMap<IpAddr, Status>,
@@ -42,6 +45,7 @@ impl FloatingAddresses {
         cluster: &Cluster,
     ) {
         (self.addresses, self.hook) = (settings.addresses.clone(), settings.address_hook.clone());
+        self.uses_bgp = settings.bgp;
         let Some(labels) = cluster.published_labels() else { return };
         let lacks_routes = |ip: &&IpAddr| {
             let all = cluster.sched.publishing().flat_map(|spec| &spec.publish);
@@ -71,6 +75,7 @@ impl FloatingAddresses {
 
     pub(super) fn poll(&mut self, cluster: &Cluster, machine: &Machine, out: &mut Outbox) {
         let now_us = cluster.clock.now_us();
+        self.report_bgp(cluster, machine, out);
         if self.addresses.is_empty() || machine.in_maintenance() {
             (self.thread, self.awaits_successor, self.poll_us) = (None, false, now_us + POLL_US);
             return self.take_statuses(BTreeMap::new(), out);
@@ -84,8 +89,13 @@ impl FloatingAddresses {
         }
         let plan = self.plan(cluster, machine);
         self.awaits_successor = plan.addresses.iter().any(|(ip, (peers, penalty))| {
-            self.statuses.get(ip).is_some_and(holds)
-                && peers.iter().any(|peer| peer.is_successor_of(*penalty))
+            let is_successor = |peer: &Peer| {
+                let announces = self.uses_bgp && peer.report.role == FloatingRole::Holder;
+                let standby = FloatingReport { role: FloatingRole::Standby, ..peer.report };
+                let report = if announces { standby } else { peer.report };
+                Peer { report, ..*peer }.is_successor_of(*penalty)
+            };
+            self.statuses.get(ip).is_some_and(holds) && peers.iter().any(is_successor)
         });
         let Some(thread) = &self.thread else {
             let started = floating::Thread::start(cluster.name().to_owned(), plan);
@@ -125,7 +135,27 @@ impl FloatingAddresses {
             });
             (*ip, (peers.collect(), penalty | flag(self.incomplete.contains(ip), LACKS_ROUTES)))
         };
-        Plan { addresses: self.addresses.iter().map(of).collect(), hook: self.hook.clone() }
+        Plan {
+            addresses: self.addresses.iter().map(of).collect(),
+            hook: self.hook.clone(),
+            uses_bgp: self.uses_bgp,
+            bird: self.bgp.0.then(|| super::bgp::bird_settings(cluster)),
+        }
+    }
+
+    fn report_bgp(&mut self, cluster: &Cluster, machine: &Machine, out: &mut Outbox) {
+        let is_speaker =
+            self.uses_bgp && !self.addresses.is_empty() && !cluster.config.bgp.peers.is_empty();
+        // A drain stops BIRD's pod too.
+        let thread = self.thread.as_ref().filter(|_| is_speaker && !machine.is_evicting());
+        let state = (is_speaker, thread.map(floating::Thread::lost_sessions).unwrap_or_default());
+        if state != self.bgp {
+            let lost = state.1.iter().cloned();
+            let conditions = lost.map(|(peer, state)| Condition::BgpSessionDown { peer, state });
+            out.replace_conditions(&[ConditionReason::BgpSessionDown], conditions.collect());
+            out.republish();
+            self.bgp = state;
+        }
     }
 
     fn take_statuses(&mut self, statuses: BTreeMap<IpAddr, Status>, out: &mut Outbox) {

@@ -202,7 +202,17 @@ impl super::Services {
 pub(super) fn settings(cluster: &Cluster) -> (IngressSettings, u64) {
     let record = cluster.gossip().record(&Key::Ingress.to_string());
     let settings = record.as_ref().and_then(|r| IngressSettings::decode(r.body.as_deref()?).ok());
-    (settings.unwrap_or_default(), record.map_or(0, |record| record.rev))
+    let mut settings: IngressSettings = settings.unwrap_or_default();
+    settings.ipv6 |= is_ipv6_only(cluster);
+    (settings, record.map_or(0, |record| record.rev))
+}
+
+/// Whether this machine has no IPv4 address outside the pod network.
+fn is_ipv6_only(cluster: &Cluster) -> bool {
+    let own = cluster.nodes.get(cluster.name()).filter(|_| cluster.config.address.is_ipv6());
+    let is_pods =
+        |ip: &std::net::Ipv4Addr| cluster.credentials.info.pods().is_ok_and(|it| it.contains(*ip));
+    own.is_some_and(|own| own.addresses.iter().all(is_pods))
 }
 
 /// Resolves the default of `tls`.

@@ -111,8 +111,9 @@ impl Services {
         self.edge.floating.describe(record);
         record.ingress_ports = self.ingress.ports();
         let floating = self.edge.floating.addresses();
-        let is_needed =
-            |ip: &Ipv6Addr| self.edge.ipv6.is_enabled && !floating.contains(&(*ip).into());
+        // A node with several addresses may send from any.
+        let is_used = self.edge.ipv6.is_enabled || !record.reach.local.is_empty();
+        let is_needed = |ip: &Ipv6Addr| is_used && !floating.contains(&(*ip).into());
         record.addresses6.retain(is_needed);
         let bytes_max = CONDITION_BYTES_MAX / self.conflicts.len().clamp(1, NAMED_MAX);
         for ((namespace, app), why) in self.conflicts.iter().take(NAMED_MAX) {

@@ -37,6 +37,8 @@ sched::tagged! {
         14 => proxies6: Vec<(Ipv6Addr, u8)>,
         /// Those of `addresses` that apps may take; see [`IngressSettings::pool`].
         15 => pooled: Vec<Ipv4Addr>,
+        /// Nodes announce `addresses` to their routers.
+        16 => bgp: bool,
         _ => unknown,
     }
 }

@@ -20,6 +20,7 @@
 
 mod app;
 pub mod backup;
+pub mod bgp;
 pub mod chunks;
 mod codec;
 mod config;

@@ -52,6 +52,27 @@ fn choose(f: &mut Flock, epoch: u64, node: &str) {
     f.submit(&Arc::new(spec), false);
 }
 
+#[test]
+fn files_do_not_move_to_a_node_that_theirs_cannot_reach() {
+    let mut f = Flock::new(3, 3);
+    f.submit(&db(), false);
+    f.run(2 * S);
+    let from = home(&f).unwrap();
+    let new_home = |f: &Flock, to| f.nodes[&from].sched.new_home(&[replica()], to);
+    let best = new_home(&f, None).unwrap();
+    // Only these two probe, and nothing here answers.
+    for name in [&from, &best] {
+        let record = &mut f.nodes.get_mut(name).unwrap().record;
+        record.probes = Some(Vec::new());
+        let record = record.clone();
+        f.step(name, Input::SelfRecord(record));
+    }
+    f.run(40 * S);
+    assert_ne!(new_home(&f, None).unwrap(), best);
+    let refusal = new_home(&f, Some(&best)).unwrap_err().to_string();
+    assert!(refusal.contains(&format!("{best}: {from} cannot reach it")), "{refusal}");
+}
+
 /// During a move the pod stops, its slot is held until the files have arrived, and it starts there.
 #[test]
 fn a_slot_follows_its_files() {

@@ -620,6 +620,10 @@ impl Shell for Turn<'_> {
         &self.flock.nodes[self.node].gossip
     }
 
+    fn node_record(&self, name: &str) -> Option<std::sync::Arc<sched::NodeRecord>> {
+        self.flock.nodes[self.node].sched.record_of(name).cloned()
+    }
+
     fn feed_gossip(&mut self, input: gossip::Input<'_>) {
         match input {
             gossip::Input::Put { key, body, .. } => self.flock.put(self.node, key, body),

@@ -211,6 +211,28 @@ fn a_flock_that_cannot_replicate_says_what_it_lacks() {
 }
 
 #[test]
+fn copies_stay_on_nodes_that_reach_each_other_directly() {
+    let mut f = Flock::replicated();
+    for (name, neighbours) in [("n0", vec!["n1"]), ("n1", vec!["n0"]), ("n2", vec![])] {
+        let neighbours = Vec::from_iter(neighbours.into_iter().map(String::from));
+        f.edit(name, |record| record.reach.neighbours = Some(neighbours.clone()));
+    }
+    f.edit("n3", |record| record.api = "[fd00::3]:7402".into());
+    f.edit("n4", |record| record.api = "10.0.0.4:7402".into());
+    f.run(S);
+    let sched = &f.nodes["n0"].sched;
+    let copies = |primary| sched.replica_nodes(&owner(), [primary, "", ""]).copies;
+    assert_eq!(["n0", "n2", "n4"].map(copies), [vec!["n1"], vec![], vec![]]);
+    f.edit("n1", |record| record.reach.neighbours = Some(Vec::new()));
+    f.run(S);
+    let (size_bytes, class) = (1 << 30, None);
+    let volume =
+        NewVolume { owner: owner(), size_bytes, class, replace: false, is_replicated: true };
+    let error = f.nodes["n0"].sched.check_replication(&volume).unwrap_err().to_string();
+    assert!(error.contains("n0, n1, n2, n3, n4: NAT or its IP version"), "{error}");
+}
+
+#[test]
 fn the_plan_of_a_conversion_names_the_node_with_the_data() {
     for home in ["n1", "n2"] {
         let mut f = Flock::new(3, 1);

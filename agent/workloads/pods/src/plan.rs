@@ -172,7 +172,7 @@ pub struct Plan {
     pub task: TaskMounts,
 }
 
-/// Mounts that the node adds to those of a spec: the files of a backup, for its pod.
+/// Mounts that the node adds to those of a system app: the files of a backup, or BIRD's.
 #[derive(Clone, Debug, Default)]
 pub struct TaskMounts {
     pub binds: Vec<Bind>,

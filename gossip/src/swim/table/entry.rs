@@ -1,5 +1,8 @@
 //! An entry of the member table.
 
+use std::net::SocketAddr;
+
+use crate::config::Timing;
 use crate::frame::ReplayWindow;
 use crate::member::{Member, MemberInfo, MemberProof, Nid, State, split_proof};
 use crate::message::Accusers;
@@ -52,6 +55,8 @@ pub(crate) struct Entry {
     inline: [u8; INLINE_BYTES],
     pub(crate) member: Member,
     pub(crate) suspicion: Option<Box<Suspicion>>,
+    /// Where it is reached, if not at its own address.
+    pub(crate) route: Option<Box<SocketAddr>>,
     pub(crate) rttvar_us: u32,
     /// The boot id of its frames, to which `window` belongs.
     pub(crate) boot: u64,
@@ -79,6 +84,7 @@ impl Entry {
             inline,
             member,
             suspicion: None,
+            route: None,
             rttvar_us: 0,
             boot: 0,
             changed_us: now_us,
@@ -122,7 +128,20 @@ impl Entry {
     /// The address and frame binding for this member.
     pub(crate) fn dest(&self, nid: Nid) -> Dest {
         let to = crate::frame::Binding::To { nid, generation: self.member.generation };
-        Dest { addr: self.member.addr, to }
+        Dest { addr: self.route.as_deref().copied().unwrap_or(self.member.addr), to }
+    }
+
+    /// How long its ack may take.
+    pub(crate) fn ack_timeout_us(&self, timing: &Timing) -> u64 {
+        let rtt_us = u64::from(self.member.rtt_us) * 2 + 4 * u64::from(self.rttvar_us);
+        rtt_us.clamp(timing.ack_min_us, timing.probe_us.max(timing.delay_max_us) * 2 / 3)
+    }
+
+    /// How much longer than usual a probe of it lasts, so that indirect probes can return too.
+    pub(crate) fn distance_us(&self, timing: &Timing) -> u64 {
+        let needed_us =
+            (8 * u64::from(self.member.rtt_us)).max(self.ack_timeout_us(timing) * 3 / 2);
+        needed_us.min(timing.delay_max_us).saturating_sub(timing.probe_us)
     }
 
     pub(super) fn contribution(&self, nid: Nid) -> u64 {

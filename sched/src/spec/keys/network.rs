@@ -245,7 +245,8 @@ pub const SERVICE: Section = Section {
         ),
         key(
             "near",
-            "Prefer replicas on the client's node, then those in its rack. Default: false.",
+            "Prefer replicas on the client's node, then those in its rack, then those with a \
+             short round trip. Default: false.",
             "near = true",
         ),
         key(

@@ -30,7 +30,7 @@ impl World {
     pub(super) fn unclog(&mut self, node: usize) {
         for (from, to, bytes) in self.net.unclog(node) {
             let after = self.rng.next_u64() % (self.net.latency_us + 1);
-            let from = self.machines[from].addr;
+            let from = self.last_source(from, to);
             self.queue.push(self.now + after, Ev::Datagram { to, from, bytes });
         }
     }

@@ -185,7 +185,7 @@ impl World {
         })
     }
 
-    fn await_state(
+    pub(super) fn await_state(
         &mut self,
         within_us: u64,
         what: &str,

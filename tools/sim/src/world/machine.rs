@@ -148,7 +148,7 @@ impl World {
 }
 
 /// Where machine `i` is reached.
-fn address(i: usize) -> SocketAddr {
+pub(super) fn address(i: usize) -> SocketAddr {
     let (high, low) = (i / 250, i % 250);
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, high as u8, low as u8 + 1)), 7946)
 }

@@ -35,8 +35,8 @@ impl World {
     pub(super) fn boot(&mut self, node: usize) {
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
         // A reinstalled machine is given seeds that exist.
-        let there = self.machines.iter().filter(|m| !m.gone);
-        let seeds: Vec<SocketAddr> = there.take(3).map(|m| m.addr).collect();
+        let there = (0..self.machines.len()).filter(|it| !self.machines[*it].gone);
+        let seeds: Vec<SocketAddr> = there.take(3).map(|it| self.seed_address(it)).collect();
         let has_images = self.has_images();
         if self.machines[node].node.is_some() || self.machines[node].gone {
             return;
@@ -221,14 +221,17 @@ impl World {
         }
         match effect {
             Effect::Send { to, bytes } => {
-                let to = index(to);
+                let ends = match self.options.is_translated {
+                    true => self.translate(node, to, &bytes),
+                    false => Some((index(to), self.machines[node].addr)),
+                };
+                let Some((to, from)) = ends else { return };
                 let port = Some(sched::paths::Port::Gossip);
                 if to >= self.machines.len()
                     || self.lasting.as_mut().is_some_and(|it| it.drops(self.now, node, to, port))
                 {
                     return;
                 }
-                let from = self.machines[node].addr;
                 let (now, queue) = (self.now, &mut self.queue);
                 self.net.carry(node, to, bytes, &mut self.rng, |delay, bytes| {
                     queue.push(now + delay, Ev::Datagram { to, from, bytes });

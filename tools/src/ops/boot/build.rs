@@ -87,7 +87,7 @@ fn authorities(path: &std::path::Path) -> Result<String> {
     Ok(pem)
 }
 
-fn cache_dir() -> Result<PathBuf> {
+pub(crate) fn cache_dir() -> Result<PathBuf> {
     let var = |name| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
     let dir = var("XDG_CACHE_HOME").or_else(|| Some(var("HOME")?.join(".cache")));
     Ok(dir

@@ -10,7 +10,7 @@ use client::{CONNECT_TIMEOUT, Endpoint, routes};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
-use super::{Context, LOCAL_SOCKET, https, parse_address};
+use super::{Context, LOCAL_SOCKET, https};
 use crate::ops::dev_flocks;
 use crate::ops::failure::{Code, failure};
 
@@ -57,7 +57,8 @@ impl Context {
         // Neighbours in the list tend to share a rack.
         let spread = nodes.iter().step_by(nodes.len().div_ceil(CANDIDATES_MAX).max(1));
         let bundle = self.bundle.as_deref();
-        spread.filter_map(|it| https(&it.name, parse_address(&it.api).ok()?, bundle).ok()).collect()
+        let all = spread.flat_map(|it| it.api_addresses().into_iter().map(move |addr| (it, addr)));
+        all.filter_map(|(it, addr)| https(&it.name, addr, bundle).ok()).collect()
     }
 
     /// The same operator, connected to the node that [`Self::fail_over`] has found last.

@@ -157,9 +157,13 @@ fn unpublished<'a>(why: &'a Why, port: &str) -> Option<&'a str> {
 fn hosts(publish: &Publish, nodes: &[Node]) -> (String, usize) {
     let live = nodes.iter().filter(|node| matches!(&*node.state, "alive" | "suspect"));
     let live = live.filter(|node| publish.nodes.iter().all(|expr| expr.holds(&node.labels)));
+    let mut live = Vec::from_iter(live);
+    live.sort_by_key(|node| node.is_outbound_only());
     // The host part of the API address is the machine's address.
-    let all: Vec<&str> =
-        live.filter_map(|node| node.api.rsplit_once(':').map(|(host, _)| host)).collect();
+    let host = |node: &Node| {
+        Some(node.api_addresses().first()?.to_string().rsplit_once(':')?.0.to_owned())
+    };
+    let all: Vec<String> = live.into_iter().filter_map(host).collect();
     let named = all.get(..NAMED_MAX).unwrap_or(&all).join(", ");
     (named, all.len().saturating_sub(NAMED_MAX))
 }

@@ -100,11 +100,14 @@ impl Machine<'_> {
         if self.is_stopped_node() {
             state.reserved.extend(state.published.drain(..).map(|(_, port, _)| port));
         }
-        let configured = self.facts.node.as_ref().and_then(|file| file.as_ref().ok()?.address);
+        let file = self.facts.node.as_ref().and_then(|file| file.as_ref().ok());
+        let configured = file.and_then(|file| file.address);
+        let advertised = file.map_or(&[][..], |file| &file.advertise);
         let address = configured.or_else(|| self.ssh?.address.parse::<IpAddr>().ok());
         let host = Host {
             name: self.ssh.map(|ssh| ssh.host.clone()).unwrap_or_default(),
             address: address.filter(|ip| !ip.is_loopback()),
+            is_translated: advertised.iter().any(|ip| !self.facts.addresses.contains(ip)),
             firewalls: self.facts.firewalls.clone(),
             state,
         };

@@ -121,8 +121,10 @@ async fn complete(context: &Context, dir: &Path, old: Hosts) -> Result<()> {
         hosts.put(known.unwrap_or(Host {
             name,
             address,
+            advertise: [node.nat_addresses.clone(), node.other_addresses].concat(),
             hostname: None,
-            ssh: format!("root@{address}"),
+            ssh: format!("root@{}", node.nat_addresses.first().unwrap_or(&address)),
+            translated: node.nat_addresses,
         }));
     }
     hosts.write(dir)

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use client::routes;
 use client::types::{Node, Nodes};
+use records::IngressSettings;
 use serde::Serialize;
 
 use crate::ops::context::Context;
@@ -13,12 +14,14 @@ use crate::ops::context::Context;
 const ADDRESSES_MAX: usize = 16;
 /// How long a new address may take to get a holder.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(30);
+/// BIRD's image has to reach the nodes first.
+const BGP_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Serialize)]
 pub struct FloatingAddress {
     pub address: String,
-    /// The live nodes that hold it: one, except during a move.
+    /// The live nodes that hold it: one, except during a move or with BGP.
     pub holders: Vec<String>,
     /// The live nodes that could take it over.
     pub standby: Vec<String>,
@@ -56,14 +59,30 @@ async fn nodes(context: &Context) -> Result<Vec<Node>> {
 pub(super) async fn check(context: &Context, addresses: &[IpAddr]) -> Result<()> {
     for node in nodes(context).await? {
         let own = node.address.parse().ok().map(|address: SocketAddr| address.ip());
-        if let Some(ip) = own.filter(|ip| addresses.contains(ip)) {
+        let mut own = own.into_iter().chain(node.other_addresses);
+        if let Some(ip) = own.find(|ip| addresses.contains(ip)) {
             bail!("--address: {ip} is the address of node {}; choose a free one", node.name);
         }
     }
     Ok(())
 }
 
-fn describe(ip: IpAddr, nodes: &[Node]) -> FloatingAddress {
+/// Why no node announces an address. `None` while sessions are being opened.
+fn bgp_problem(ip: IpAddr, live: &[&Node]) -> Option<String> {
+    let speakers =
+        Vec::from_iter(live.iter().filter(|it| it.labels.contains_key(records::bgp::LABEL)));
+    if speakers.is_empty() {
+        let advice = "set them, as with `quelea node set all bgp.peers=gateway`";
+        return Some(format!("no node has BGP peers to announce {ip} to; {advice}"));
+    }
+    let lost = |node: &&&Node| {
+        let condition = node.condition_details.iter().find(|it| it.reason == "BgpSessionDown")?;
+        Some(format!("{}: {}", node.name, condition.message))
+    };
+    speakers.iter().map(lost).collect::<Option<Vec<_>>>()?.into_iter().next()
+}
+
+fn describe(ip: IpAddr, uses_bgp: bool, nodes: &[Node]) -> FloatingAddress {
     let address = ip.to_string();
     let live = || nodes.iter().filter(|node| matches!(&*node.state, "alive" | "suspect"));
     let with_role = |role: &str| {
@@ -77,45 +96,52 @@ fn describe(ip: IpAddr, nodes: &[Node]) -> FloatingAddress {
         Some(format!("{}: {}", node.name, condition.message))
     });
     let is_off_link = with_role("off-link").len() == live().count();
-    let off_link = is_off_link.then(|| {
-        format!(
+    let off_link = match is_off_link {
+        true if uses_bgp => bgp_problem(ip, &Vec::from_iter(live())),
+        true => Some(format!(
             "no node has an interface in the subnet of {address}; choose an address in the nodes' \
-             subnet, or set --address-hook for one that a provider routes"
-        )
-    });
+             subnet, or set --bgp or --address-hook for a routed one"
+        )),
+        false => None,
+    };
     let (holders, standby) = (with_role("holder"), with_role("standby"));
     FloatingAddress { holders, standby, problem: failure.or(off_link).unwrap_or_default(), address }
 }
 
-/// The state of these addresses.
-pub async fn list(context: &Context, addresses: &[IpAddr]) -> Result<Vec<FloatingAddress>> {
+/// The state of the addresses of these settings.
+pub async fn list(context: &Context, settings: &IngressSettings) -> Result<Vec<FloatingAddress>> {
     let nodes = nodes(context).await?;
-    Ok(addresses.iter().map(|ip| describe(*ip, &nodes)).collect())
+    Ok(settings.addresses.iter().map(|ip| describe(*ip, settings.bgp, &nodes)).collect())
 }
 
 /// Waits until each address has a holder.
 ///
 /// # Errors
 /// An address is in use or on no node's link, or no node takes it in time.
-pub(super) async fn await_holders(context: &Context, addresses: &[IpAddr]) -> Result<()> {
+pub(super) async fn await_holders(context: &Context, settings: &IngressSettings) -> Result<()> {
     let start = Instant::now();
+    let timeout = if settings.bgp { BGP_TIMEOUT } else { HOLDER_TIMEOUT };
     loop {
         tokio::time::sleep(POLL).await;
-        let all = list(context, addresses).await?;
+        let all = list(context, settings).await?;
         if let Some(failed) = all.iter().find(|it| !it.problem.is_empty()) {
             bail!("{}", failed.problem);
         }
         let Some(vacant) = all.iter().find(|it| it.holders.is_empty()) else {
+            let verb = if settings.bgp { "announces" } else { "holds" };
             all.iter()
-                .for_each(|it| context.note(format!("{} holds {}", it.holders[0], it.address)));
+                .for_each(|it| context.note(format!("{} {verb} {}", it.holders[0], it.address)));
             return Ok(());
         };
+        let advice = match settings.bgp {
+            true => "each address needs `bgp.peers` of its IP version",
+            false => "if nodes run an older version, run `quelea node upgrade --all` first",
+        };
         ensure!(
-            start.elapsed() < HOLDER_TIMEOUT,
-            "no node has taken {} within {} s; if nodes run an older version, run `quelea node \
-             upgrade --all` first",
+            start.elapsed() < timeout,
+            "no node has taken {} within {} s; {advice}",
             vacant.address,
-            HOLDER_TIMEOUT.as_secs()
+            timeout.as_secs()
         );
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use client::routes;
 use client::types::{Nodes, Pod, PodDetail, TerminatedPod};
-use client::{Endpoint, empty, escape};
+use client::{Endpoint, Error, empty, escape};
 use compact::BTreeSet;
 use http_body_util::BodyExt as _;
 use hyper::Method;
@@ -116,15 +116,23 @@ pub async fn logs(context: &Context, args: &Query, sink: &mut Sink<'_>) -> Resul
             "no replica {namespace}/{name}, or it is still starting; see `quelea ps`"
         )));
     }
-    let mut sources = Vec::new();
+    let (mut sources, mut unreachable) = (Vec::new(), Ok(()));
     for pod in &pods {
         match containers(context, pod, args).await {
             // One app that cannot start must not hide the logs of its project.
             Err(error) if !args.more.is_empty() => context.note(format!("{}: {error:#}", pod.name)),
+            Err(error) if matches!(error.downcast_ref(), Some(Error::Unreachable { .. })) => {
+                unreachable = Err(error.context(format!("cannot read the log of {}", pod.name)));
+            }
             found => sources.extend(found?),
         }
     }
-    read(context, args, sources, sink).await
+    match &unreachable {
+        Err(_) if sources.is_empty() => return unreachable,
+        Err(error) if args.follow => context.note(format!("{error:#}")),
+        _ => {}
+    }
+    read(context, args, sources, sink).await.and(unreachable)
 }
 
 /// Returns the logs of the last terminated pod of a replica, or of each replica of an app.

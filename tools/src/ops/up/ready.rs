@@ -1,18 +1,19 @@
 //! Waits until nodes know each other.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use client::Endpoint;
 use client::routes;
-use client::types::{Node, Nodes};
+use client::types::{NetCheck, Node, Nodes};
 use compact::BTreeSet;
+use setup::config::GOSSIP_PORT;
 use tokio::runtime::Runtime;
 
 use super::Machine;
-use crate::ops::flocks::Hosts;
+use crate::ops::flocks::{self, Host, Hosts};
 
 /// How long the nodes may take to find each other.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,6 +34,8 @@ enum NotReady {
     MissingPeers(Vec<String>),
     #[error("the node sees none of the flock's existing nodes: {}", FIREWALL)]
     Isolated,
+    #[error("{}: {}", .0.join("; "), FIREWALL)]
+    Closed(Vec<String>),
 }
 
 const FIREWALL: &str = "check that UDP 7400 and 7401 and TCP 7402 are open between the machines; `quelea flock doctor HOST...` tries them";
@@ -54,8 +57,7 @@ pub(super) fn wait(
     loop {
         let mut reasons = Vec::new();
         for machine in std::mem::take(&mut waiting) {
-            let seen = runtime.block_on(nodes(bundle, machine));
-            if let Err(reason) = seen.and_then(|nodes| Ok(knows(&nodes, &names, &others)?)) {
+            if let Err(reason) = runtime.block_on(check(bundle, &machine.host, &names, &others)) {
                 waiting.push(machine);
                 reasons.push(reason);
             }
@@ -96,14 +98,42 @@ pub(super) async fn seen_by(endpoint: &Endpoint, machines: &[Machine]) {
     }
 }
 
-/// Requests the member list from one node.
-async fn nodes(bundle: &Path, machine: &Machine) -> Result<Vec<Node>> {
-    let host = &machine.host;
-    let addr = host.reach().ok_or(NotReady::Unreachable(host.address))?;
+/// Gives the new machines' addresses to the flock's nodes, which NAT may hide from them. The other
+/// nodes learn of them from any one that gets through.
+pub(super) fn introduce(runtime: &Runtime, bundle: &Path, machines: &[Machine], hosts: &Hosts) {
+    let new = Vec::from_iter(machines.iter().filter(|it| it.plan.credentials).map(|it| &it.host));
+    let seeds = new.iter().flat_map(|host| host.seeds());
+    let seeds = Vec::from_iter(seeds.map(|ip| SocketAddr::new(ip, GOSSIP_PORT)));
+    let old = Vec::from_iter(hosts.nodes.iter().filter(|it| !new.contains(it)));
+    if let Some((node, addr)) = flocks::first_answer(&old).filter(|_| !seeds.is_empty())
+        && let Ok(tls) = identity::tls::client(bundle, "operator")
+    {
+        let endpoint = Endpoint::Https { addr, node: node.to_owned(), tls };
+        // Most new nodes reach the flock anyway, and the others are reported.
+        let _ = runtime.block_on(endpoint.post::<()>(&routes::net_seeds(), &seeds));
+    }
+}
+
+/// Checks that a node knows the others, and that all ports work between it and one of them.
+async fn check(
+    bundle: &Path,
+    host: &Host,
+    names: &BTreeSet<&str>,
+    others: &BTreeSet<&str>,
+) -> Result<()> {
+    let shown = host.translated.first().unwrap_or(&host.address);
+    let addr = host.reach().ok_or(NotReady::Unreachable(*shown))?;
     let tls = identity::tls::client(bundle, "operator")?;
     let endpoint = Endpoint::Https { addr, node: host.name.clone(), tls };
     let nodes: Nodes = endpoint.get(&routes::nodes()).await?;
-    Ok(nodes.nodes)
+    // An earlier build lacks the route, and the last node of a flock has nobody to try.
+    if names.len() + others.len() > 1
+        && let Ok(NetCheck { problems }) = endpoint.post(&routes::net_check(), &()).await
+        && !problems.is_empty()
+    {
+        return Err(NotReady::Closed(problems).into());
+    }
+    Ok(knows(&nodes.nodes, names, others)?)
 }
 
 /// Checks that a member list has all of `names`, and one of `others` if that is not empty.

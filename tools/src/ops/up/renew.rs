@@ -116,7 +116,8 @@ pub fn all(target: &Target) -> Result<Nodes> {
 async fn report_skipped_nodes(context: &Context, known: &BTreeSet<String>) -> Result<()> {
     let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
     for node in nodes.nodes.iter().filter(|node| !known.contains(&node.name)) {
-        let address = node.api.rsplit_once(':').map_or(node.api.as_str(), |(address, _)| address);
+        let address =
+            node.api_addresses().first().map(|at| at.ip().to_string()).unwrap_or_default();
         let way = if node.phase.is_empty() {
             format!("`quelea up --upgrade root@{address}`, or upgrade its package")
         } else {

@@ -8,6 +8,9 @@ servers=()
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 trap '[ ${#servers[@]} = 0 ] || kill "${servers[@]}"' EXIT
 
+# shellcheck source=tools/tests/flock/routed/networks.sh
+. "$CLONE/tools/tests/flock/routed/networks.sh"
+
 # Runs a command until the test ends.
 serve() {
     "$@" >>"$HOME/servers.log" 2>&1 &
@@ -39,11 +42,6 @@ exec postgres -c listen_addresses='*'
 EOF
         chmod +x "$root/entrypoint"
         options=(--entrypoint /entrypoint --user postgres --env PATH=/pg:/bin --env PGDATA=/var/lib/postgresql/data)
-        ;;
-    busybox)
-        install -D /bin/busybox "$root/bin/busybox"
-        for name in sleep wget; do ln -s busybox "$root/bin/$name"; done
-        options=(--env PATH=/bin)
         ;;
     *)
         install -D "$(type -P hello)" "$root/hello"
@@ -112,25 +110,6 @@ service_as_unit() {
     export TOKEN URL=https://10.0.0.11:7443 SSL_CERT_FILE=$dir/certificate.pem CURL_CA_BUNDLE=$dir/certificate.pem
 }
 
-# Moves three machines to public addresses, each in its own subnet. The fourth stays behind a masquerading router, which is this host.
-# shellcheck disable=SC2029 # The addresses are filled in here.
-three_providers() {
-    local address gateway
-    sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.{all,machines}.send_redirects=0
-    for address in 192.0.2.11 198.51.100.12 203.0.113.13; do
-        gateway=${address%.*}.1
-        ip address add "$gateway/24" dev machines
-        ssh "root@10.0.0.${address##*.}" "ip address add $address/24 dev eth0; ip route add default via $gateway"
-        ssh "root@$address" "ip address del 10.0.0.${address##*.}/24 dev eth0"
-    done
-    ssh root@10.0.0.14 ip route add default via 10.0.0.1
-    nft 'add table ip office
-        add chain ip office out { type nat hook postrouting priority 100; }
-        add rule ip office out ip saddr 10.0.0.14 ip daddr != 10.0.0.0/24 masquerade
-        add chain ip office in { type filter hook forward priority 0; }
-        add rule ip office in ip daddr 10.0.0.14 ct state new drop'
-}
-
 # Stands in for the BMC `bmc-N`, which switches on a machine with a blank disk on eth1.
 ipmitool() {
     local number=${4#bmc-}
@@ -157,8 +136,12 @@ before() {
         ip address add 10.0.0.1/24 dev eth1
         ;;
     guides/providers)
-        for tag in nginx busybox; do pack "$tag"; done
-        three_providers
+        pack nginx
+        internet
+        public 1 192.0.2.11
+        forwarded 2 198.51.100.12
+        forwarded 3 203.0.113.13
+        masqueraded 4 192.168.1.14
         ;;
     start/tutorial)
         for tag in nginx adminer postgres:17 restic/restic:0.18.1; do pack "$tag"; done
@@ -230,7 +213,7 @@ after() {
         quelea node ls -o json | jq -e '[.nodes[].boot_state] == ["disk", "disk", "disk"]'
         ;;
     guides/providers)
-        quelea --flock rented ps -o json | jq -e '[.pods[].node] | sort == ["n1", "n2", "n3"]'
+        quelea ps -o json | jq -e '[.pods[].node] | sort == ["n1", "n2", "n3", "n4"]'
         ;;
     guides/team)
         # Only the chosen nodes run the service and can read its keys.

@@ -2,6 +2,7 @@
 //! a figure is the median of the rounds' ratios.
 
 mod chain;
+mod far;
 mod links;
 
 use std::fs::{self, File};
@@ -24,7 +25,7 @@ use crate::run;
 
 /// The prefixes of the metric names.
 pub(crate) const NAMES: &[&str] =
-    &["agents_", "mixed_", "start_", "overlay_", "failover_", "links_", "chain_"];
+    &["agents_", "mixed_", "start_", "overlay_", "failover_", "links_", "chain_", "far_"];
 /// Each metric with its unit, and the goal for its ratio.
 const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("agents_join", "s", None),
@@ -52,6 +53,10 @@ type Measure<'a> = &'a dyn Fn(&Path, &mut Samples) -> Result<()>;
 pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let built = run::build_release()?.dir;
     let is_wanted = |prefix| options.only.as_ref().is_none_or(|only| super::meant(only, prefix));
+    // It takes half an hour, so it runs only by name.
+    if options.only.is_some() && is_wanted("far_") {
+        return far::run(&built, options.quick, report);
+    }
     if is_wanted("links_") {
         links::faults(&built, report)?;
         // These figures need no second build.

@@ -14,6 +14,7 @@ use crate::{lint, release, run, serve, sudo};
 const UNIT: &[Requirement] = &[
     ("ip", "iproute2"),
     ("nft", "nftables"),
+    ("conntrack", "conntrack"),
     // An ACME server, and users' own certificates.
     ("pebble", "pebble"),
     ("openssl", "openssl"),
@@ -65,6 +66,8 @@ const FULL_UNIT: &[Requirement] = &[
     ("avahi-daemon", "avahi-daemon"),
     ("prometheus-node-exporter", "prometheus-node-exporter"),
     ("gpgv", "gpgv"),
+    // The routers of racks.
+    ("vtysh", "frr"),
 ];
 
 const SCRIPTS: &[Requirement] = &[

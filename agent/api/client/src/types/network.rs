@@ -49,6 +49,14 @@ pub struct Flow {
     pub state: String,
 }
 
+/// The result of trying the ports between nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetCheck {
+    /// Each names a port and a direction. Empty if all ports work with at least one peer.
+    pub problems: Vec<String>,
+}
+
 /// An overlay peer of the answering node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

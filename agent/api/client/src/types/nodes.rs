@@ -1,6 +1,6 @@
 //! Nodes and machines.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,12 @@ pub struct Node {
     /// Round trip time in microseconds; 0 for the node itself or where not measured.
     pub rtt_us: u64,
     pub api: String,
+    /// The further addresses of its interfaces that peers may use.
+    pub other_addresses: Vec<IpAddr>,
+    /// The addresses that NAT forwards to it.
+    pub nat_addresses: Vec<IpAddr>,
+    /// Some nodes see it at a translated address.
+    pub behind_nat: bool,
     /// The pods' IPv4 prefix.
     pub prefix: String,
     pub version: String,
@@ -98,6 +104,23 @@ pub struct Node {
     pub floating: BTreeMap<String, String>,
     /// The names under which it grants network interfaces to pods.
     pub interfaces: Vec<String>,
+}
+
+impl Node {
+    /// The addresses of its API, with the most likely one from outside its network first.
+    #[must_use]
+    pub fn api_addresses(&self) -> Vec<SocketAddr> {
+        let Ok(own) = self.api.parse::<SocketAddr>() else { return Vec::new() };
+        let all = self.nat_addresses.iter().copied().chain([own.ip()]);
+        let all = all.chain(self.other_addresses.iter().copied());
+        all.map(|ip| SocketAddr::new(ip, own.port())).collect()
+    }
+
+    /// Whether only its own network can connect to it.
+    #[must_use]
+    pub fn is_outbound_only(&self) -> bool {
+        self.behind_nat && self.nat_addresses.is_empty()
+    }
 }
 
 /// A current problem of a node.

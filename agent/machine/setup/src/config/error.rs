@@ -22,6 +22,14 @@ pub enum ConfigError {
     /// `address` is a wildcard.
     #[error("`address` must be an address that peers can reach, not 0.0.0.0 or ::")]
     WildcardAddress,
+    #[error(
+        "`advertise` takes up to {} addresses at which other machines reach this one; remove \
+         wildcard, loopback and multicast addresses",
+        gossip::ADDRESSES_MAX
+    )]
+    Advertise,
+    #[error("[bgp]: {reason}")]
+    Bgp { reason: String },
     /// A label is too long, or there are too many.
     #[error(transparent)]
     Label(#[from] LabelError),

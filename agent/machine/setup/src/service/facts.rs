@@ -36,6 +36,8 @@ pub struct Facts {
     pub apparmor_limits: bool,
     /// The addresses of all interfaces; empty without `ip`.
     pub addresses: Vec<std::net::IpAddr>,
+    /// The lasting addresses that other machines may reach, each with its interface.
+    pub links: Vec<(String, std::net::IpAddr)>,
     /// The MTU of the interface with the default route.
     pub mtu: Option<u32>,
     /// Servers that /etc/resolv.conf names.
@@ -92,6 +94,12 @@ impl Facts {
                 "user_namespaces" => facts.user_namespaces = value.parse().ok(),
                 "apparmor" => facts.apparmor_limits = value == "1",
                 "address" => facts.addresses.extend(value.parse::<std::net::IpAddr>()),
+                "link" => {
+                    let link = value.split_once(' ');
+                    facts
+                        .links
+                        .extend(link.and_then(|(link, ip)| Some((link.into(), ip.parse().ok()?))));
+                }
                 "mtu" => facts.mtu = value.parse().ok(),
                 "resolver" => facts.resolvers.push(value.into()),
                 "firewall" => facts.firewalls.extend(Firewall::parse(value)),

@@ -15,6 +15,9 @@ fact first_process "$(cat /proc/1/comm)"
 lines os_release /etc/os-release
 lines route /proc/net/route
 ip -o address show 2>/dev/null | awk '{ sub("/.*", "", $4); print "address=" $4 }'
+# Without those that expire soon, and floating ones.
+ip -o address show up scope global 2>/dev/null |
+    awk '!/ (temporary|deprecated|secondary|dadfailed) / { sub("/.*", "", $4); print "link=" $2, $4 }'
 
 fact controllers "$(cat /sys/fs/cgroup/cgroup.controllers 2>/dev/null)"
 [ -c /dev/net/tun ] && fact tun yes

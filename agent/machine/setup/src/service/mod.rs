@@ -1,6 +1,7 @@
 //! A node as a systemd service: its files ([`FILES`]), facts about a machine ([`facts`]), preflight
 //! checks ([`check`], [`probe`]) and the installation plan ([`plan`]).
 
+pub mod addresses;
 pub mod check;
 pub mod facts;
 mod files;

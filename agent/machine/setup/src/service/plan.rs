@@ -12,7 +12,7 @@ use super::libc::GlibcVersion;
 use crate::config::{ConfigError, GOSSIP_PORT, NodeFile};
 
 /// The most seeds written to `join`; more would not help.
-const SEEDS_MAX: usize = 8;
+const SEEDS_MAX: usize = 24;
 /// Room for the suffix that makes a name unique: `-2` to `-9999`.
 const SUFFIX_BYTES: usize = 5;
 /// The longest node name, as for host names.
@@ -144,13 +144,15 @@ pub fn name(hostname: &str, taken: &BTreeSet<String>) -> String {
 }
 
 /// A script that puts a new address and current seeds into `node.toml`, and keeps the rest.
-pub fn readdress(address: IpAddr, others: &[IpAddr]) -> String {
+pub fn readdress(address: IpAddr, advertise: &[IpAddr], others: &[IpAddr]) -> String {
     let seeds = others.iter().filter(|other| **other != address).take(SEEDS_MAX);
     let seeds = Vec::from_iter(seeds.map(ToString::to_string));
+    let advertise = Vec::from_iter(advertise.iter().map(ToString::to_string));
     format!(
         r#"printf -- '--- quelea\n'
 sed -i -E '/^\s*\[/,$b
 s/^\s*address\s*=.*/address = "{address}"/
+s/^\s*advertise\s*=.*\]/advertise = {advertise:?}/
 s/^\s*join\s*=.*\]/join = {seeds:?}/' /etc/quelea/node.toml
 "#
     )
@@ -162,7 +164,7 @@ s/^\s*join\s*=.*\]/join = {seeds:?}/' /etc/quelea/node.toml
 /// A label is invalid.
 pub fn node_toml(
     name: &str,
-    address: IpAddr,
+    (address, advertise): (IpAddr, &[IpAddr]),
     others: &[IpAddr],
     labels: &BTreeMap<String, String>,
 ) -> Result<String, ConfigError> {
@@ -170,13 +172,15 @@ pub fn node_toml(
     struct File<'a> {
         name: &'a str,
         address: IpAddr,
+        #[serde(skip_serializing_if = "<[_]>::is_empty")]
+        advertise: &'a [IpAddr],
         join: Vec<SocketAddr>,
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         labels: &'a BTreeMap<String, String>,
     }
     let seeds = others.iter().filter(|other| **other != address).take(SEEDS_MAX);
     let join = seeds.map(|seed| SocketAddr::new(*seed, GOSSIP_PORT)).collect();
-    let file = File { name, address, join, labels };
+    let file = File { name, address, advertise, join, labels };
     let text = toml::to_string(&file).map_err(ConfigError::Encode)?;
     NodeFile::parse(&text)?;
     Ok(text)
@@ -341,7 +345,7 @@ enabled=not-found
     fn node_toml_names_the_others_and_reads_back() {
         let [own, other] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().unwrap());
         let labels = BTreeMap::from([("rack".to_owned(), "a\"1".to_owned())]);
-        let text = node_toml("db1", own, &[own, other], &labels);
+        let text = node_toml("db1", (own, &[]), &[own, other], &labels);
         let file = NodeFile::parse(&text.unwrap()).unwrap();
         assert_eq!((file.name.as_deref(), file.address), (Some("db1"), Some(own)));
         assert_eq!((file.join.len(), &file.labels), (1, &labels));

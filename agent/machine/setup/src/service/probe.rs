@@ -88,9 +88,27 @@ pub struct Host {
     pub name: String,
     /// The address at which other nodes reach it.
     pub address: Option<IpAddr>,
+    /// Whether it advertises an address that NAT leads there.
+    pub is_translated: bool,
     pub firewalls: Vec<Firewall>,
     /// Its reply to [`Request::Start`], and later what it has seen.
     pub state: Reply,
+}
+
+impl Host {
+    /// Whether test packets from here should arrive at `other` unchanged. Across NAT, only the
+    /// running agents know which addresses work.
+    fn is_peer_of(&self, other: &Self) -> bool {
+        let is_routed = !self.is_translated && !other.is_translated;
+        match self.address.zip(other.address) {
+            Some((IpAddr::V4(a), IpAddr::V4(b))) => {
+                let is_close = a.octets()[..2] == b.octets()[..2];
+                a != b && a.is_private() == b.is_private() && (is_routed || is_close)
+            }
+            Some((a, b)) => a != b && a.is_ipv6() && b.is_ipv6(),
+            None => false,
+        }
+    }
 }
 
 /// The way of a packet through a host.
@@ -122,9 +140,8 @@ pub struct Attempt {
 pub fn attempts(hosts: &[Host]) -> Vec<Attempt> {
     let mut all = Vec::new();
     for (receiver, host) in hosts.iter().enumerate() {
-        let is_peer = |other: Option<IpAddr>| other.zip(host.address).is_some_and(|(a, b)| a != b);
         let others = (1..hosts.len()).map(|step| (receiver + step) % hosts.len());
-        let others = others.filter(|other| is_peer(hosts[*other].address));
+        let others = others.filter(|other| hosts[*other].is_peer_of(host));
         let peers = Vec::from_iter(others.take(SENDERS_MAX));
         let ipv4 = host.address.filter(IpAddr::is_ipv4);
         let mut add = |path, tcp, port| {

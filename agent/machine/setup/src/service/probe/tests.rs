@@ -38,6 +38,27 @@ fn warnings(findings: &[Finding]) -> String {
 }
 
 #[test]
+fn no_test_packet_is_expected_to_cross_nat() {
+    let places = [
+        ("10.0.0.1", true),
+        ("10.0.1.2", false),
+        ("192.168.1.3", false),
+        ("203.0.113.4", false),
+        ("2001:db8::5", false),
+    ];
+    let host = |(address, is_translated): (&str, _)| Host {
+        address: address.parse().ok(),
+        is_translated,
+        ..Host::default()
+    };
+    let all = attempts(&places.map(host));
+    let mut pairs = Vec::from_iter(all.iter().filter_map(|it| Some((it.sender?, it.receiver))));
+    pairs.sort_unstable();
+    pairs.dedup();
+    assert_eq!(pairs, [(0, 1), (1, 0), (1, 2), (2, 1)]);
+}
+
+#[test]
 fn a_loss_is_reported_where_it_happens_and_the_port_is_not_called_open() {
     for (steps, of_receiver, of_sender) in [
         (0, "", "from leaving for h0: TCP 7600 (for replicated volumes)"),

@@ -233,7 +233,7 @@ pub(super) const ROWS: &[Row] = &[
                 Failover Rebalance MovePod Availability Power Retry Console Adopt Upgrade \
                 MachineDetail MachineOrder Rack SetRack Keys RotateKeys Strangers \
                 RelayToStranger Netboot NetbootConnection AgentLog DebugNode Settings \
-                CheckSettings RecoverKeys",
+                CheckSettings RecoverKeys NetCheck NetSeeds",
         rule: "refused: they are about the whole flock",
         probes: &[Forbidden],
     },
