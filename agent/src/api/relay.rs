@@ -24,6 +24,10 @@ use crate::state::{RELAYS_MAX, ServerState};
 
 /// How long an unadopted machine stays reachable after it answered a search.
 const SEEN_FOR: Duration = Duration::from_secs(600);
+/// A tunnel ends when its node has been dead at so many checks in a row. With data under way, TCP
+/// would take a quarter of an hour.
+const DEAD_CHECKS_MAX: u32 = 6;
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Per direction.
 const BUFFER_BYTES: usize = 32 * 1024;
@@ -36,7 +40,7 @@ pub(super) async fn relay(
     let name = node.clone();
     let addr = shared.core.read(move |cluster: &Cluster| cluster.api_of(&name)).await?;
     let addr = addr.map_err(|error| ApiError::new(ErrorCode::NotFound, error))?;
-    let ApiError(code, error) = match tunnel(&shared, &node, addr, &mut request).await {
+    let ApiError(code, error) = match tunnel(&shared, Some(&node), addr, &mut request).await {
         Err(error) => error,
         opened => return opened,
     };
@@ -84,12 +88,23 @@ pub(super) async fn stranger(
         ));
     }
     let addr = SocketAddr::new(address, API_PORT);
-    tunnel(&shared, "the unadopted machine", addr, &mut request).await
+    tunnel(&shared, None, addr, &mut request).await
+}
+
+/// Never returns for an unadopted machine.
+async fn await_death(shared: ServerState, node: Option<String>) {
+    let mut checks = 0;
+    while checks < DEAD_CHECKS_MAX {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Some(node) = node.clone() else { continue };
+        let is_live = shared.core.read(move |cluster: &Cluster| cluster.is_live(&node)).await;
+        checks = if matches!(is_live, Ok(false)) { checks + 1 } else { 0 };
+    }
 }
 
 async fn tunnel(
     shared: &ServerState,
-    target: &str,
+    node: Option<&str>,
     addr: SocketAddr,
     request: &mut Request,
 ) -> Result<Response, ApiError> {
@@ -103,6 +118,7 @@ async fn tunnel(
     })?;
     let answer = upgraded(request, paths::RELAY_PROTOCOL);
     let upgrade = hyper::upgrade::on(request);
+    let target = node.unwrap_or("the unadopted machine");
     let failed = |why: String| {
         ApiError(ErrorCode::UpstreamFailed, format!("cannot reach {target} at {addr}: {why}"))
     };
@@ -113,17 +129,21 @@ async fn tunnel(
     // A failure only costs latency.
     let _ = stream.set_nodelay(true);
     super::server::keep_alive(&stream);
+    let death = await_death(shared.clone(), node.map(str::to_owned));
     boxed::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let mut caller = TokioIo::new(upgraded);
             // When one side closes, the tunnel ends.
-            let _ = tokio::io::copy_bidirectional_with_sizes(
+            let copy = tokio::io::copy_bidirectional_with_sizes(
                 &mut caller,
                 &mut stream,
                 BUFFER_BYTES,
                 BUFFER_BYTES,
-            )
-            .await;
+            );
+            tokio::select! {
+                _ = copy => {}
+                () = death => {}
+            }
         }
         drop(slot);
     });

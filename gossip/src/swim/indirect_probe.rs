@@ -94,7 +94,10 @@ impl Swim {
             && self.trust.vouches(&member.name, &said, Some(&Proof::new(*proof)))
         {
             ctx.event(Event::IndirectAck { name: member.name.to_string() });
+            let rttvar_us = self.table.get(target).map_or(0, |entry| entry.rttvar_us);
             self.on_ack(target, seq, ctx);
+            // It says nothing about the time of a direct ack.
+            self.table.touch(target).into_iter().for_each(|entry| entry.rttvar_us = rttvar_us);
             self.set_needs_relay(target, true);
             self.unicasts.set_helper(target, from);
         }

@@ -202,7 +202,10 @@ impl Swim {
         probe.due_us = ctx.now_us + share_us.max(1);
         self.timers.set(probe.due_us, Timer::ProbeStage(seq));
         let mut not = vec![target];
-        not.extend_from_slice(&probe.helpers);
+        // No direct ping makes up for a lost packet on the way to such a member.
+        if self.table.get(target).is_none_or(|entry| !entry.needs_relay) {
+            not.extend_from_slice(&probe.helpers);
+        }
         // Each helper costs two signatures, and does not help against delay.
         let count = if excess_us > self.timing.ack_min_us { 1 } else { HELPERS };
         let helpers = self.pick_helpers(target, count, not, ctx);

@@ -326,7 +326,8 @@ pub(crate) fn parse_address(text: &str) -> Result<SocketAddr> {
     if let Ok(addr) = text.parse::<SocketAddr>() {
         return Ok(addr);
     }
-    let ip: IpAddr = text.parse().with_context(|| {
+    let bare = text.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(text);
+    let ip: IpAddr = bare.parse().with_context(|| {
         format!("{text:?} is not an address: use the form 10.0.0.1 or 10.0.0.1:{API_PORT}")
     })?;
     Ok(SocketAddr::new(ip, API_PORT))

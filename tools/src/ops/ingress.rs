@@ -77,6 +77,11 @@ pub async fn set(context: &Context, args: &Changes) -> Result<IngressSettings> {
     let old = settings(context).await?;
     let mut new = old.clone();
     apply(&mut new, args)?;
+    ensure!(
+        !old.bgp || new.bgp || new.addresses.is_empty() || args.addresses.is_some(),
+        "without BGP, the floating addresses must be in the nodes' subnet or have a hook; name \
+         those to keep with --address, or pass --address ''"
+    );
     let is_added = |ip: &&IpAddr| !old.addresses.contains(ip);
     let added = Vec::from_iter(new.addresses.iter().filter(is_added).copied());
     floating::check(context, &added).await?;

@@ -86,6 +86,31 @@ fn the_flock_at_home_gets_public_servers() {
 }
 
 #[test]
+fn a_node_that_cannot_be_reached_holds_up_no_command() {
+    run(
+        "nat-apart",
+        3,
+        r#"pack postgres:17
+        internet
+        public 1 192.0.2.11
+        masqueraded 2 192.168.2.12
+        masqueraded 3 192.168.3.13
+        quelea up root@192.0.2.11 root@192.168.2.12 root@192.168.3.13
+        echo 'app = "client"
+            kind = "daemon"
+            container = [{ name = "c", image = "postgres:17", command = ["sh", "-c", "echo begun; sleep 999"] }]' >client.toml
+        quelea run client.toml
+        refused 'client.n2/c begun' quelea --node n2@192.168.2.12 logs client
+
+        (status=0; yes | timeout 90 quelea --node n1@192.0.2.11 exec -i client.n3 -- sh -c 'sleep 200' || status=$?; echo $status >status) &
+        sleep 5
+        power_off 3
+        wait $!
+        [ "$(cat status)" != 0 ] && [ "$(cat status)" != 124 ] || exit 1"#,
+    );
+}
+
+#[test]
 fn ipv6_only_racks_need_no_setting() {
     run(
         "only-ipv6",
@@ -207,6 +232,7 @@ fn racks_announce_an_address_by_bgp_through_a_drain_and_a_power_cut() {
         stop_clients '.gap_s <= 3'
         power_off 3
 
+        refused 'name those to keep' quelea ingress set --bgp off
         quelea ingress set --bgp off --address ''
         eventually has_paths 0"#,
     );

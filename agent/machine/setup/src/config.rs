@@ -346,8 +346,11 @@ impl NodeFile {
         if config.address.is_some_and(|address| address.is_unspecified()) {
             return Err(ConfigError::WildcardAddress);
         }
-        let is_usable =
-            |ip: &IpAddr| !(ip.is_unspecified() || ip.is_loopback() || ip.is_multicast());
+        let is_usable = |ip: &IpAddr| match ip {
+            IpAddr::V4(ip) if ip.is_broadcast() => false,
+            IpAddr::V6(ip) if ip.is_unicast_link_local() => false,
+            ip => !(ip.is_unspecified() || ip.is_loopback() || ip.is_multicast()),
+        };
         if config.advertise.len() > gossip::ADDRESSES_MAX || !config.advertise.iter().all(is_usable)
         {
             return Err(ConfigError::Advertise);

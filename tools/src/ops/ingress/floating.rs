@@ -121,6 +121,10 @@ pub async fn list(context: &Context, settings: &IngressSettings) -> Result<Vec<F
 pub(super) async fn await_holders(context: &Context, settings: &IngressSettings) -> Result<()> {
     let start = Instant::now();
     let timeout = if settings.bgp { BGP_TIMEOUT } else { HOLDER_TIMEOUT };
+    if settings.bgp {
+        let seconds = timeout.as_secs();
+        context.note(format!("waiting up to {seconds} s for a BGP session of each IP version"));
+    }
     loop {
         tokio::time::sleep(POLL).await;
         let all = list(context, settings).await?;

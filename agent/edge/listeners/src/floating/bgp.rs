@@ -71,10 +71,12 @@ impl Speaker {
                 ..Address::default()
             });
             let has_session = plan.bird.is_some() && self.bird.has_session(*ip);
-            let can_serve = has_session && !is_hanging && !address.is_own;
+            let is_router = self.bird.is_peer(*ip);
+            let can_serve = has_session && !is_hanging && !address.is_own && !is_router;
             address.anycast.tick(now_us, can_serve, *penalty, peers);
             let problem = match address.update_kernel(now_us, *ip, host) {
                 _ if address.is_own => Some("it is this machine's own address".into()),
+                _ if is_router => Some("it is the address of its BGP peer".into()),
                 result => result.err().map(|error| format!("the kernel refuses: {error}")),
             };
             statuses.insert(*ip, Status { report: address.anycast.report(), problem });

@@ -166,6 +166,10 @@ impl Bird {
         Ok(())
     }
 
+    pub(super) fn is_peer(&self, ip: IpAddr) -> bool {
+        self.sessions.iter().any(|session| session.peer == ip)
+    }
+
     /// Whether a router of this address's family listens.
     pub(super) fn has_session(&self, ip: IpAddr) -> bool {
         self.sessions.iter().any(|it| it.failure.is_none() && it.peer.is_ipv4() == ip.is_ipv4())

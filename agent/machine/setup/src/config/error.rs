@@ -24,7 +24,7 @@ pub enum ConfigError {
     WildcardAddress,
     #[error(
         "`advertise` takes up to {} addresses at which other machines reach this one; remove \
-         wildcard, loopback and multicast addresses",
+         wildcard, loopback, link-local, broadcast and multicast addresses",
         gossip::ADDRESSES_MAX
     )]
     Advertise,
