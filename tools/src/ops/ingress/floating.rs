@@ -132,9 +132,12 @@ pub(super) async fn await_holders(context: &Context, settings: &IngressSettings)
             bail!("{}", failed.problem);
         }
         let Some(vacant) = all.iter().find(|it| it.holders.is_empty()) else {
-            let verb = if settings.bgp { "announces" } else { "holds" };
-            all.iter()
-                .for_each(|it| context.note(format!("{} {verb} {}", it.holders[0], it.address)));
+            for FloatingAddress { address, holders, .. } in &all {
+                context.note(match settings.bgp {
+                    true => format!("{address} is announced by {}", holders.join(", ")),
+                    false => format!("{} holds {address}", holders[0]),
+                });
+            }
             return Ok(());
         };
         let advice = match settings.bgp {
