@@ -24,7 +24,7 @@ use super::body::{next_chunk, streamed};
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::command::{AddImage, MakeRoom};
-use crate::node::{Cluster, Images};
+use crate::node::{Cluster, Images, is_direct};
 use crate::state::ServerState;
 
 /// The largest tar that can be imported.
@@ -279,7 +279,7 @@ pub(super) async fn hand_on(
         };
         // The next requester connects to that address.
         let name = peer.name.clone();
-        if worth && shared.core.read(move |it: &Cluster| it.is_direct(&name)).await? {
+        if worth && shared.core.read(move |it: &Cluster| is_direct(it, &name)).await? {
             let link = Link { node: peer.name.clone(), addr };
             let mut chains = shared.uploads.chains.lock().unwrap_or_else(PoisonError::into_inner);
             let ask = chains.join(&blob.digest, link, Instant::now());

@@ -1,4 +1,4 @@
-//! Tries the ports between a new node and its peers, so that a join does not report a false success.
+//! Tries the ports between a new node and its peers, so that a join reports no false success.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -525,7 +525,8 @@ impl Cluster {
         let record = self.nodes.get(name).filter(|_| member);
         let record = record
             .ok_or_else(|| Error::NodeNotFound { asked: self.name().into(), node: name.into() })?;
-        self.api_route(name, record).ok_or_else(|| Error::NoApiAddress { node: name.into() })
+        super::api_route(self, name, record)
+            .ok_or_else(|| Error::NoApiAddress { node: name.into() })
     }
 
     /// Nodes whose builds predate spec levels, as a list for a message; `None` if there are none.

@@ -336,7 +336,7 @@ fn holders(digest: &str, cluster: &Cluster) -> Vec<(String, SocketAddr)> {
             let record = cluster.nodes.get(&*member.name)?;
             let unsure = !record.has_image(digest);
             let may = !unsure || record.may_have_more_images();
-            let api = may.then(|| cluster.api_route(&member.name, record))??;
+            let api = may.then(|| super::api_route(cluster, &member.name, record))??;
             // In a large flock most have not been measured, and not all nodes should ask the same.
             let distance = (
                 super::network::paths::api_distance(member, cluster),

@@ -79,6 +79,7 @@ pub(crate) use self::machine::BootReport;
 pub use self::machine::Machine;
 pub(crate) use self::network::Network;
 pub(crate) use self::network::paths::{path_condition, port_name};
+pub(crate) use self::network::routes::{api_route, is_direct};
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::pages::Page;
 pub(crate) use self::pods::LocalPods;

@@ -3,7 +3,7 @@
 mod addresses;
 mod host;
 pub(super) mod paths;
-mod routes;
+pub(super) mod routes;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -270,8 +270,10 @@ impl Network {
         let peers =
             cluster.nodes.iter().filter(|(name, _)| *name != me).filter_map(|(name, record)| {
                 let listed: SocketAddr = record.overlay.parse().ok()?;
-                let (endpoint, nat) =
-                    (cluster.routed(name, listed), cluster.nat_towards(name, record));
+                let (endpoint, nat) = (
+                    routes::routed(cluster, name, listed),
+                    routes::nat_towards(cluster, name, record),
+                );
                 let certified = cluster.trust.node(name)?.overlay;
                 let public_key = PublicKey(certified.as_slice().try_into().ok()?);
                 let (prefix4, prefix6) = self.ipam.prefixes_of(name);

@@ -16,53 +16,50 @@ use crate::node::{Cluster, Outbox};
 /// Round trips from which a node is in another region, and on another continent.
 pub(super) const FAR_US: [u32; 2] = [10_000, 60_000];
 
-impl Cluster {
-    /// The address translation between this node and another.
-    pub(super) fn nat_towards(&self, name: &str, record: &NodeRecord) -> Nat {
-        let route = self.gossip().route(name);
-        Nat {
-            follows_peer: route.is_some_and(|it| it.is_translated)
-                || record.is_behind_nat_for(self.name()),
-            keeps_open: route.is_some_and(|it| it.is_behind_nat) && self.is_live(name),
+/// The address translation between this node and another.
+pub(super) fn nat_towards(cluster: &Cluster, name: &str, record: &NodeRecord) -> Nat {
+    let route = cluster.gossip().route(name);
+    Nat {
+        follows_peer: route.is_some_and(|it| it.is_translated)
+            || record.is_behind_nat_for(cluster.name()),
+        keeps_open: route.is_some_and(|it| it.is_behind_nat) && cluster.is_live(name),
+    }
+}
+
+/// A port from a node's record, at the address that reaches the node.
+pub(super) fn routed(cluster: &Cluster, name: &str, listed: SocketAddr) -> SocketAddr {
+    let route = cluster.gossip().route(name);
+    route.map_or(listed, |route| SocketAddr::new(route.addr.ip(), listed.port()))
+}
+
+/// Where this node connects to another's API. That of a node behind NAT is inside the overlay,
+/// which needs no open port.
+pub(crate) fn api_route(cluster: &Cluster, name: &str, record: &NodeRecord) -> Option<SocketAddr> {
+    let listed: SocketAddr = record.api.parse().ok()?;
+    let has_overlay = |name: &str| cluster.nodes.get(name).is_some_and(|it| !it.overlay.is_empty());
+    let is_hidden = nat_towards(cluster, name, record).follows_peer;
+    // A node that names another's prefix fails the TLS handshake.
+    match record.v4_prefix.parse::<Prefix4>() {
+        Ok(prefix)
+            if is_hidden
+                && has_overlay(name)
+                && has_overlay(cluster.name())
+                && cluster
+                    .credentials
+                    .info
+                    .pods()
+                    .is_ok_and(|it| it.index_of(prefix).is_some()) =>
+        {
+            Some(SocketAddr::new(prefix.gateway().into(), listed.port()))
         }
+        _ => Some(routed(cluster, name, listed)),
     }
+}
 
-    /// A port from a node's record, at the address that reaches the node.
-    pub(super) fn routed(&self, name: &str, listed: SocketAddr) -> SocketAddr {
-        let route = self.gossip().route(name);
-        route.map_or(listed, |route| SocketAddr::new(route.addr.ip(), listed.port()))
-    }
-
-    /// Where this node connects to another's API. That of a node behind NAT is inside the overlay,
-    /// which needs no open port.
-    pub(crate) fn api_route(&self, name: &str, record: &NodeRecord) -> Option<SocketAddr> {
-        let listed: SocketAddr = record.api.parse().ok()?;
-        let has_overlay =
-            |name: &str| self.nodes.get(name).is_some_and(|it| !it.overlay.is_empty());
-        let is_hidden = self.nat_towards(name, record).follows_peer;
-        // A node that names another's prefix fails the TLS handshake.
-        match record.v4_prefix.parse::<Prefix4>() {
-            Ok(prefix)
-                if is_hidden
-                    && has_overlay(name)
-                    && has_overlay(self.name())
-                    && self
-                        .credentials
-                        .info
-                        .pods()
-                        .is_ok_and(|it| it.index_of(prefix).is_some()) =>
-            {
-                Some(SocketAddr::new(prefix.gateway().into(), listed.port()))
-            }
-            _ => Some(self.routed(name, listed)),
-        }
-    }
-
-    /// Whether each of the two nodes reaches the other at its own address.
-    pub(crate) fn is_direct(&self, name: &str) -> bool {
-        let own = self.gossip().member(name).map(|member| member.addr);
-        self.gossip().route(name).is_none_or(|it| Some(it.addr) == own && !it.is_behind_nat)
-    }
+/// Whether each of the two nodes reaches the other at its own address.
+pub(crate) fn is_direct(cluster: &Cluster, name: &str) -> bool {
+    let own = cluster.gossip().member(name).map(|member| member.addr);
+    cluster.gossip().route(name).is_none_or(|it| Some(it.addr) == own && !it.is_behind_nat)
 }
 
 impl Network {

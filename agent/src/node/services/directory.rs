@@ -107,8 +107,10 @@ impl BackendOptions {
         let rack = |node: &str| cluster.nodes.get(node)?.labels.get("rack");
         let distance = match record.node.as_str() {
             node if !near || node == cluster.name() => 0,
+            // Racks in different places may have the same name.
+            node if network.farness(node) > 0 => 2 + network.farness(node),
             node if rack(node).is_some_and(|it| Some(it) == rack(cluster.name())) => 1,
-            node => 2 + network.farness(node),
+            _ => 2,
         };
         let is_ready = !is_unreachable
             && (cluster.sched.is_ready(record) || (unready && !record.state.is_over()));

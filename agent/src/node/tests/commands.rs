@@ -288,6 +288,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let load = sched::autoscale::Load { cpu_milli: rng.random(), ..Default::default() };
             rig.command(ReportLoad { app: (namespace, app.into()), load });
         }
+        "ContactSeeds" => rig.command(ContactSeeds { seeds: vec![([127, 0, 0, 1], 9).into()] }),
         "TiebreakerReplied" => rig.command(TiebreakerReplied {}),
         "Configure" => {
             rig.command(Configure { file: Default::default(), granted: Default::default() })

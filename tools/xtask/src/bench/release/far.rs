@@ -43,7 +43,7 @@ pub(super) fn run(built: &Path, is_quick: bool, report: &mut Report) -> Result<(
     FAR_NODES.iter().try_for_each(|node| add_distance(&flock, node))?;
     flock.import_hello()?;
     run_app(&flock, "client", "kind = 'daemon'")?;
-    run_app(&flock, "web", "replicas = 5\nserve.near = true")?;
+    run_app(&flock, "web", "replicas = 5\nservice.near = true")?;
     sleep(Duration::from_secs(60 * if is_quick { 1 } else { MINUTES }));
     let node: Value = flock.json(&["--node", "n1", "node", "inspect", FAR_NODES[0]])?;
     let rtt_ms = node["rtt_us"].as_f64().unwrap_or_default() / 1e3;
@@ -53,7 +53,7 @@ pub(super) fn run(built: &Path, is_quick: bool, report: &mut Report) -> Result<(
     let logs = (1..=5).map(|number| std::fs::read_to_string(log(number)));
     let deaths = logs.collect::<Result<String, _>>()?.matches(" dead about=node/").count();
     report.add(lower("far_false_deaths", Some(deaths as f64), "log lines").goal(0.0))?;
-    // n1 loses its own replica; n2 and n3 are near, although in other racks.
+    // n1 loses its own replica; n2 and n3 are near, although only n4 has its rack label.
     flock.quelea(&["scale", "web", "4"])?;
     flock.quelea(&["node", "cordon", "n1"])?;
     flock.quelea(&["restart", "web"])?;
