@@ -102,7 +102,7 @@ fn a_node_that_cannot_be_reached_holds_up_no_command() {
         quelea run client.toml
         refused 'client.n2/c begun' quelea --node n2@192.168.2.12 logs client
 
-        (status=0; yes | timeout 90 quelea --node n1@192.0.2.11 exec -i client.n3 -- sh -c 'sleep 200' || status=$?; echo $status >status) &
+        (status=0; yes | timeout 90 quelea --node n1@192.0.2.11 exec -i client.n3 -- sh -c 'cat >/dev/null' || status=$?; echo $status >status) &
         sleep 5
         power_off 3
         wait $!
