@@ -126,12 +126,18 @@ async fn check(
     let tls = identity::tls::client(bundle, "operator")?;
     let endpoint = Endpoint::Https { addr, node: host.name.clone(), tls };
     let nodes: Nodes = endpoint.get(&routes::nodes()).await?;
-    // An earlier build lacks the route, and the last node of a flock has nobody to try.
-    if names.len() + others.len() > 1
-        && let Ok(NetCheck { problems }) = endpoint.post(&routes::net_check(), &()).await
-        && !problems.is_empty()
-    {
-        return Err(NotReady::Closed(problems).into());
+    // The last node of a flock has nobody to try.
+    if names.len() + others.len() > 1 {
+        let NetCheck { problems } = match endpoint.post(&routes::net_check(), &()).await {
+            // An earlier build.
+            Err(error) if error.code() == Some(client::ErrorCode::NoSuchRoute) => {
+                NetCheck::default()
+            }
+            checked => checked?,
+        };
+        if !problems.is_empty() {
+            return Err(NotReady::Closed(problems).into());
+        }
     }
     Ok(knows(&nodes.nodes, names, others)?)
 }
