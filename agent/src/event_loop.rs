@@ -134,7 +134,7 @@ pub(crate) fn run<N: Handler>(
 ) -> anyhow::Result<Exit> {
     let mut ready = Events::with_capacity(READY_MAX);
     let mut work = Work { inbox, shims: VecDeque::new(), next: 0 };
-    let mut turn_due_us = Some(0);
+    let (mut turn_due_us, mut ended) = (Some(0), thread_cpu());
     loop {
         let due_us = turn_due_us.into_iter().chain(node.gossip_deadline()).min();
         let timeout = due_us.map(|at| Duration::from_micros(at.saturating_sub(node.now_us())));
@@ -142,7 +142,7 @@ pub(crate) fn run<N: Handler>(
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
             result => result.context("the agent cannot wait for events: epoll_wait failed")?,
         }
-        let began = thread_cpu();
+        let woke = Instant::now();
         for event in &ready {
             match event.token() {
                 WAKER => {}
@@ -160,9 +160,13 @@ pub(crate) fn run<N: Handler>(
         if !has_work && turn_due_us.is_none_or(|at| at > node.now_us()) {
             continue;
         }
+        // Reading the CPU time is a system call, which wake-ups without a turn are spared. The
+        // first stage has taken at most the time since the wake-up.
+        let began = thread_cpu().saturating_sub(woke.elapsed()).max(ended);
         work.turn(node);
         node.tick();
-        node.turn_ended(thread_cpu().saturating_sub(began));
+        ended = thread_cpu();
+        node.turn_ended(ended.saturating_sub(began));
         if let Some(exit) = node.exit() {
             return Ok(exit);
         }

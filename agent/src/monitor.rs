@@ -52,7 +52,7 @@ pub(crate) fn start(runtime: Handle, node: &Node, shared: &ServerState, tls: &Ar
     driver.add(Box::new(event_copies::EventCopier::new(shared, tls.clone(), events)));
     driver.add(Box::new(history::Recorder::new(shared)));
     driver.add(Box::new(housekeeping::LogRetention::new(config)));
-    driver.add(Box::new(load::LoadMeter::new(shared, cluster.watch().1)));
+    driver.add(Box::new(load::LoadMeter::new(shared, cluster.triggers.autoscaled_app.subscribe())));
     driver.add(Box::new(logs::LogForwarder::new(shared, http.clone(), settings())));
     if has(Storage) {
         driver

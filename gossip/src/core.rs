@@ -232,6 +232,11 @@ impl Gossip {
         self.swim.route(self.swim.table.nid_of(name))
     }
 
+    /// The other members that have a [route](Gossip::route).
+    pub fn routes(&self) -> impl Iterator<Item = (&Member, Route)> {
+        self.swim.routes()
+    }
+
     /// Whether [`Input::Addresses`] with these would change nothing.
     pub fn has_addresses(&self, name: &str, local: &[IpAddr], translated: &[IpAddr]) -> bool {
         self.swim.has_addresses(self.swim.table.nid_of(name), (local, translated))

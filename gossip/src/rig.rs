@@ -140,6 +140,7 @@ impl MapFlock {
     fn act(&mut self, node: usize, what: impl FnOnce(&mut Replica, &mut MapCtx<'_>)) {
         let mut out = Vec::new();
         let Some(n) = self.nodes.get_mut(node) else { return };
+        self.table.lend_to(n.nid);
         let mut ctx = MapCtx {
             excess_us: 0,
             has_unread: false,

@@ -78,7 +78,7 @@ impl Sched {
         self.view.changes.on = true;
     }
 
-    /// A counter that rises with each change of an app's spec, its pods, or their nodes' liveness.
+    /// A counter that rises with each change of an app's spec, its pods, or their nodes' state.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.view.changes.next

@@ -1,6 +1,6 @@
 //! The pods of dead nodes that may still run, so that their connections are worth keeping.
 
-use compact::BTreeMap;
+use compact::{BTreeMap, BTreeSet};
 
 use crate::api::MemberState;
 use crate::record::ClaimState;
@@ -51,16 +51,19 @@ impl Sched {
             return lost;
         }
         // By slot, whether its pod on a live node is there to stay.
-        let (mut replaced, mut has_primary) = (BTreeMap::<u32, bool>::new(), false);
-        for pod in view.claims_of(&key).map(|claim| claim.record) {
-            if pod.holds() && view.is_live(&pod) && !dead.contains(&pod.node.as_str()) {
-                has_primary |= pod.primary;
-                if !pod.daemon && pod.state != ClaimState::Stopping {
-                    let stays = pod.state == ClaimState::Running && !pod.provisional;
-                    *replaced.entry(pod.slot).or_default() |= stays;
-                }
+        let mut replaced = BTreeMap::<u32, bool>::new();
+        let slots = BTreeSet::from_iter(lost.iter().map(|pod| pod.record.slot));
+        let runs = |pod: &ClaimRef<'_>| {
+            pod.holds() && view.is_live(pod) && !dead.contains(&pod.node.as_str())
+        };
+        for pod in view.claims_in_slots(&key, &slots).filter(runs) {
+            if !pod.daemon && pod.state != ClaimState::Stopping {
+                let stays = pod.state == ClaimState::Running && !pod.provisional;
+                *replaced.entry(pod.slot).or_default() |= stays;
             }
         }
+        let has_primary = lost.iter().any(|pod| pod.record.primary)
+            && view.claims_of(&key).any(|claim| claim.record.primary && runs(&claim.record));
         lost.retain_mut(|pod| {
             let replacement = replaced.get(&pod.record.slot);
             pod.has_replacement = replacement.is_some();

@@ -88,6 +88,17 @@ pub(crate) fn split(claim: &mut ClaimRecord, bytes: Vec<u8>) -> Option<(Subnet, 
     Some((subnet, bytes))
 }
 
+/// The slot in what [`split`] has appended.
+pub(crate) fn slot(own: &[u8]) -> Option<u32> {
+    postcard::take_from_bytes(own).ok().map(|(Own { slot, .. }, _)| slot)
+}
+
+/// The address in what [`split`] has returned.
+pub(crate) fn address([a, b, c]: Subnet, own: &[u8]) -> Option<Ipv4Addr> {
+    let (Own { host, .. }, _) = postcard::take_from_bytes(own).ok()?;
+    Some(Ipv4Addr::new(a, b, c, host)).filter(|ip| !ip.is_unspecified())
+}
+
 /// The inverse of [`split`], but for node and id.
 pub(crate) fn join(shape: &mut ClaimRecord, [a, b, c]: Subnet, own: &[u8]) -> Option<()> {
     let (own, mut offer): (Own, &[u8]) = postcard::take_from_bytes(own).ok()?;

@@ -438,6 +438,12 @@ impl Sched {
         self.view.claims_on(node)
     }
 
+    /// Whether two of [`Sched::claims_on`] have one address. It is much quicker than reading them.
+    #[must_use]
+    pub fn repeats_an_address(&self, node: &str) -> bool {
+        self.view.repeats_an_address(node)
+    }
+
     /// A node's record, for callers that would otherwise keep a copy.
     #[must_use]
     pub fn record_of(&self, node: &str) -> Option<&Arc<crate::NodeRecord>> {

@@ -13,6 +13,8 @@ use crate::Error;
 
 /// Fields in one body.
 pub(crate) const FIELDS_MAX: usize = 64;
+/// Tags below this are found without a search.
+const SMALL_TAGS: usize = 128;
 /// Tags of fields that no reader may skip.
 pub const CRITICAL: RangeInclusive<u16> = 96..=127;
 
@@ -58,6 +60,8 @@ impl Writer {
 pub struct Fields<'a> {
     what: &'static str,
     fields: Vec<(u16, &'a [u8])>,
+    /// For each small tag, one more than its last place in `fields`.
+    places: [u8; SMALL_TAGS],
 }
 
 impl<'a> Fields<'a> {
@@ -70,6 +74,7 @@ impl<'a> Fields<'a> {
             return Err(Error::TooLarge { what, size: bytes.len(), max });
         }
         let mut fields = Vec::with_capacity(FIELDS_MAX.min(bytes.len() / 4));
+        let mut places = [0; SMALL_TAGS];
         while !bytes.is_empty() {
             let tag = take_varint(&mut bytes).ok_or(Error::Truncated { what })?;
             let len = take_varint(&mut bytes).ok_or(Error::Truncated { what })?;
@@ -82,9 +87,12 @@ impl<'a> Fields<'a> {
             // A tag beyond u16 is from a build we cannot know: skipped like any other unknown one.
             if let Ok(tag) = u16::try_from(tag) {
                 fields.push((tag, value));
+                if let Some(place) = places.get_mut(usize::from(tag)) {
+                    *place = fields.len() as u8;
+                }
             }
         }
-        Ok(Self { what, fields })
+        Ok(Self { what, fields, places })
     }
 
     /// The field's value; `T::default()` when it is missing. The last of equal tags wins.
@@ -92,12 +100,20 @@ impl<'a> Fields<'a> {
     /// # Errors
     /// The field is of another type.
     pub fn get<T: DeserializeOwned + Default>(&self, tag: u16) -> Result<T, Error> {
-        match self.fields.iter().rev().find(|(t, _)| *t == tag) {
+        match self.find(tag) {
             None => Ok(T::default()),
-            Some((_, bytes)) => {
+            Some(bytes) => {
                 postcard::from_bytes(bytes).map_err(|_| Error::Field { what: self.what, tag })
             }
         }
+    }
+
+    fn find(&self, tag: u16) -> Option<&'a [u8]> {
+        let place = match self.places.get(usize::from(tag)) {
+            Some(place) => usize::from(*place).checked_sub(1),
+            None => self.fields.iter().rposition(|(other, _)| *other == tag),
+        };
+        Some(self.fields.get(place?)?.1)
     }
 
     /// The fields with other tags than these.

@@ -290,11 +290,9 @@ impl View {
             node.since_us = now_us;
         }
         let (live, known) = (node.live(), node.on_roster());
-        if live != was_live {
-            // Its pods are shown as lost, or are there again.
-            let claims = node.seats.iter().filter_map(|(_, id)| self.claims.get(*id));
-            claims.for_each(|claim| self.changes.touch_pod(&AppKey::of(&claim.record), name));
-        }
+        // Its pods are avoided, are shown as lost, or are there again.
+        let claims = node.seats.iter().filter_map(|(_, id)| self.claims.get(*id));
+        claims.for_each(|claim| self.changes.touch_pod(&AppKey::of(&claim.record), name));
         self.live = self.live + usize::from(live) - usize::from(was_live);
         self.roster = self.roster + usize::from(known) - usize::from(was_known);
         Ok(old)
@@ -392,6 +390,14 @@ impl View {
         self.claims.of(key, after)
     }
 
+    pub(crate) fn claims_in_slots<'a>(
+        &'a self,
+        app: &AppKey,
+        slots: &'a BTreeSet<u32>,
+    ) -> impl Iterator<Item = ClaimRef<'a>> + use<'a> {
+        self.claims.in_slots(app, slots).map(|claim| claim.record)
+    }
+
     pub(crate) fn claims_at<'a>(
         &'a self,
         key: &AppKey,
@@ -432,6 +438,12 @@ impl View {
         node: &str,
     ) -> impl Iterator<Item = ClaimRef<'a>> + use<'a> {
         self.seats(node).iter().filter_map(|(_, id)| Some(self.claims.get(*id)?.record))
+    }
+
+    pub(crate) fn repeats_an_address(&self, node: &str) -> bool {
+        let mut seen = BTreeSet::new();
+        let mut addresses = self.seats(node).iter().filter_map(|(_, id)| self.claims.address(*id));
+        addresses.any(|ip| !seen.insert(ip))
     }
 
     fn seats(&self, node: &str) -> &[(u16, ClaimId)] {

@@ -82,21 +82,29 @@ impl EventCopier {
         }
         let (last, since, failures) = (self.receiver.clone(), self.cursor, self.failures);
         let read = move |cluster: &Cluster, out: &Outbox| {
-            let peer = peer(cluster, failures);
+            let everything = Grants::default();
+            let own = |since| {
+                out.events().stored(since, &everything).filter(|it| !it.event.is_observation())
+            };
+            // Ranking all nodes is the cost of a run.
+            let is_needed = own(since).next().is_some() || !cluster.is_live(&last);
+            let peer = is_needed.then(|| peer(cluster, failures)).flatten();
             let since =
                 if peer.as_ref().is_some_and(|(node, _)| *node != last) { 0 } else { since };
-            let everything = Grants::default();
-            let events = out.events().stored(since, &everything);
-            let own = Vec::from_iter(events.filter(|it| !it.event.is_observation()));
-            (peer, own, *out.events().subscribe().borrow())
+            let is_large = cluster.nodes.len() > sched::SMALL_FLOCK;
+            (peer, Vec::from_iter(own(since)), *out.events().subscribe().borrow(), is_large)
         };
-        let (peer, events, end) = self.core.read(read).await?;
+        let (peer, events, end, is_large) = self.core.read(read).await?;
         if let Some(((node, addr), body)) = peer.zip(body(&events)) {
             drop(events);
             let sent = self.send(node, addr, body).await;
             sent.inspect_err(|_| self.failures = failures.wrapping_add(1))?;
         }
         self.cursor = end;
+        if is_large && self.connection.is_none() {
+            // When a rack fails, events about other nodes come by the dozen.
+            tokio::time::sleep(PAUSE).await;
+        }
         // One more run closes the connection.
         Ok(if self.connection.is_some() { Next::After(TICK) } else { Next::WakeUp })
     }

@@ -45,8 +45,8 @@ struct Baseline {
 fn targets(cluster: &Cluster, pods: &LocalPods, services: &Services) -> Vec<Target> {
     let target = |spec: &sched::Spec| {
         let key = (spec.namespace.clone(), spec.app.clone());
-        let claims = cluster.sched.claims_of(&spec.namespace, &spec.app, None);
-        let ready = claims.filter(|pod| pod.ready && pod.node == cluster.name());
+        let claims = cluster.sched.claims_at(&spec.namespace, &spec.app, cluster.name());
+        let ready = claims.filter(|pod| pod.ready);
         Target {
             metric: spec.scale.as_ref().and_then(|scale| scale.metric.clone()),
             is_asleep: spec.replicas == 0,

@@ -76,6 +76,8 @@ pub(crate) struct Triggers {
     pub(crate) monitor_settings: Trigger,
     /// Node settings, this node's labels or its `rack.toml` have changed.
     pub(crate) node_settings: Trigger,
+    /// A version of an app with `[scale]` has arrived.
+    pub(crate) autoscaled_app: Trigger,
 }
 
 pub(crate) struct Cluster {
@@ -86,6 +88,8 @@ pub(crate) struct Cluster {
     pub(crate) trust: Arc<Keyring>,
     pub(crate) sched: Sched,
     pub(crate) nodes: BTreeMap<String, Arc<NodeRecord>>,
+    /// Those of them whose builds predate spec levels.
+    outdated: BTreeSet<String>,
     pub(crate) apps: Apps,
     pub(crate) conversions: conversions::Conversions,
     pub(crate) triggers: Triggers,
@@ -140,6 +144,7 @@ impl Cluster {
             trust,
             sched,
             nodes: BTreeMap::new(),
+            outdated: BTreeSet::new(),
             apps: Apps::default(),
             conversions: conversions::Conversions::default(),
             triggers: Triggers::default(),
@@ -298,7 +303,12 @@ impl Cluster {
         body: Option<&[u8]>,
         out: &mut Outbox,
     ) -> Option<NodeChange> {
-        let record = match body.map(NodeRecord::decode) {
+        // The scheduler has just decoded it, unless it still has the record that is here.
+        let is_new = |it: &&Arc<_>| self.nodes.get(name).is_none_or(|old| !Arc::ptr_eq(old, it));
+        let decoded = self.sched.record_of(name).filter(|it| name != self.name() && is_new(it));
+        let decode =
+            |body| decoded.cloned().map_or_else(|| NodeRecord::decode(body).map(Arc::new), Ok);
+        let record = match body.map(decode) {
             Some(Ok(record)) => record,
             Some(Err(error)) => {
                 let (node, error) = (name.to_owned(), error.to_string());
@@ -307,8 +317,13 @@ impl Cluster {
             }
             None => {
                 self.nodes.remove(name);
+                self.outdated.remove(name);
                 return None;
             }
+        };
+        match defaults::level_of(&record.labels) {
+            0 => self.outdated.insert(name.to_owned()),
+            _ => self.outdated.remove(name),
         };
         let old = self.nodes.get(name);
         let maintenance = old.is_some_and(|old| old.in_maintenance() != record.in_maintenance());
@@ -323,8 +338,7 @@ impl Cluster {
         let placement = maintenance || !old.is_some_and(same);
         let overlay =
             old.is_none_or(|old| old.overlay != record.overlay || old.reach != record.reach);
-        let shared = self.sched.record_of(name).filter(|shared| ***shared == record).cloned();
-        self.nodes.insert(name.to_owned(), shared.unwrap_or_else(|| record.into()));
+        self.nodes.insert(name.to_owned(), record);
         Some(NodeChange { placement, maintenance, overlay })
     }
 
@@ -360,6 +374,9 @@ impl Cluster {
             self.conversions.app_started(&spec);
         }
         let mut specs = fallback.iter().map(|(spec, _)| spec).chain([&spec]);
+        if specs.clone().any(|spec| spec.scale.is_some()) {
+            self.triggers.autoscaled_app.fire();
+        }
         let hosts = specs.any(|spec| spec.webs().next().is_some()).then(|| {
             let old = submission.fallback().ok().flatten().unwrap_or_default();
             old.host_owners.into_iter().chain(submission.host_owners.clone()).collect()
@@ -492,11 +509,9 @@ impl Cluster {
         node == self.config.name || self.gossip().member(node).is_some_and(|m| m.state.is_live())
     }
 
-    /// Live nodes that are not in maintenance, including this one.
-    pub(super) fn live_nodes(&self) -> BTreeSet<String> {
-        let live = self.gossip().members().filter(|member| member.state.is_live());
-        let names = live.map(|member| member.name.to_string()).chain([self.config.name.clone()]);
-        names.filter(|name| self.nodes.get(name).is_some_and(|n| !n.in_maintenance())).collect()
+    /// Whether a node is live and not in maintenance.
+    pub(super) fn is_serving(&self, node: &str) -> bool {
+        self.is_live(node) && self.nodes.get(node).is_some_and(|it| !it.in_maintenance())
     }
 
     /// Other live nodes and their API addresses, nearest first.
@@ -531,8 +546,7 @@ impl Cluster {
 
     /// Nodes whose builds predate spec levels, as a list for a message; `None` if there are none.
     pub(super) fn outdated_nodes(&self) -> Option<String> {
-        let old = self.nodes.iter().filter(|(_, record)| defaults::level_of(&record.labels) == 0);
-        let old = Vec::from_iter(old.map(|(name, _)| name.as_str()));
+        let old = Vec::from_iter(self.outdated.iter().map(String::as_str));
         (!old.is_empty()).then(|| old.join(", "))
     }
 

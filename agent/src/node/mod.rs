@@ -309,7 +309,9 @@ impl Node {
         let Self { cluster, network, pods, usage, images, volumes, machine, out, .. } = self;
         network.check_paths(out);
         network.review_paths(cluster, out);
-        network.review_distances(cluster, out);
+        if (now_us / 1_000_000).is_multiple_of(cluster.batch_factor()) {
+            network.review_distances(cluster, out);
+        }
         if !machine.in_maintenance() && cluster.has_joined() {
             images.tick(now_us, cluster, out);
         }

@@ -165,19 +165,19 @@ impl Services {
         self.backlog.is_due |= !self.backlog.apps.is_empty();
     }
 
-    /// Members, keys, labels, ingress settings or certificates have changed.
+    /// Keys, labels, ingress settings or certificates have changed.
     pub(super) fn ingress_changed(&mut self) {
         self.ingress.invalidate();
         self.changed();
     }
 
+    /// The scheduler's change log has the member's pods.
     pub(super) fn member_changed(&mut self, member: &gossip::Member, cluster: &Cluster) {
         if member.state == gossip::State::Dead {
             self.failover.until_us = Some(cluster.clock.now_us() + FAILOVER_US);
         }
-        let claims = cluster.sched.claims_on(&member.name);
-        self.apps_changed(claims.map(|claim| (claim.namespace.clone(), claim.app.clone())));
-        self.ingress_changed();
+        self.ingress.member_changed();
+        self.schedule_update();
     }
 
     pub(super) fn record_changed(&mut self, key: Option<&Key<'_>>) {

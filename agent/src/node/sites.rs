@@ -242,7 +242,13 @@ fn candidates(cluster: &Cluster, network: &Network) -> Vec<Candidate> {
             name,
         })
     };
-    cluster.live_nodes().into_iter().filter_map(candidate).collect()
+    cluster
+        .nodes
+        .keys()
+        .filter(|name| cluster.is_serving(name))
+        .cloned()
+        .filter_map(candidate)
+        .collect()
 }
 
 fn apps(site: &str, cluster: &Cluster, pods: &LocalPods, services: &Services) -> Vec<App> {

@@ -11,9 +11,8 @@ use crate::Shell;
 /// The value of [`sched::record::Reach::neighbours`].
 #[must_use]
 pub fn neighbours(gossip: &Gossip) -> Option<Vec<String>> {
-    let routes = || gossip.members().filter_map(|it| Some((it, gossip.route(&it.name)?)));
-    routes().find(|(_, route)| route.is_behind_nat)?;
-    let direct = routes().filter(|(member, it)| it.addr == member.addr && !it.is_behind_nat);
+    gossip.routes().find(|(_, route)| route.is_behind_nat)?;
+    let direct = gossip.routes().filter(|(member, it)| it.addr == member.addr && !it.is_behind_nat);
     Some(direct.take(NEIGHBOURS_MAX).map(|(member, _)| member.name.to_string()).collect())
 }
 

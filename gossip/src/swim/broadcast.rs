@@ -35,7 +35,7 @@ impl Swim {
     pub(super) fn flush(&mut self, ctx: &mut Ctx<'_>) {
         self.flush_at = None;
         self.flushed_us = ctx.now_us;
-        for nid in self.table.pick(FANOUT, &[], ctx.rng) {
+        for nid in self.table.pick_partners(FANOUT, &[], ctx.rng) {
             let Some(dest) = self.table.get(nid).map(|e| e.dest(nid)) else { continue };
             for _ in 0..ROUND_PACKETS_MAX {
                 let room = crate::outbox::ROOM_BYTES - 3;

@@ -1,5 +1,7 @@
 //! The failure detector: direct and indirect probes.
 
+use std::net::IpAddr;
+
 use crate::member::{Nid, State};
 use crate::message::tag;
 use crate::outbox::Dest;
@@ -15,6 +17,8 @@ const STAGES: u8 = 2;
 const PROBES_MAX: usize = 64;
 /// With more live peers, probes keep their own time: see [`Swim::coalesce_probe`].
 const COALESCE_PEERS_MAX: usize = 3;
+/// See [`Swim::substitute_partner`].
+const ROUNDS_PER_TURN: usize = 4;
 /// Indirect probes in flight for other members. Further requests get a nack at once.
 const RELAYS_MAX: usize = 256;
 /// Failed probes whose acks are still recognised.
@@ -106,9 +110,24 @@ impl Swim {
             }
             let nid = self.round.pop()?;
             if self.table.get(nid).is_some_and(|e| e.member.state.is_live()) {
-                return Some(nid);
+                return Some(self.substitute_partner(nid, ctx).unwrap_or(nid));
             }
         }
+    }
+
+    /// In a large flock, a partner mostly takes the turn of a member on this node's network, whose
+    /// probe would need an ARP broadcast. Those with a distance or a route to find keep their turn.
+    fn substitute_partner(&self, nid: Nid, ctx: &mut Ctx<'_>) -> Option<Nid> {
+        let is_beside = match (self.table.me().addr.ip(), self.table.get(nid)?.member.addr.ip()) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => own.octets()[..2] == other.octets()[..2],
+            (IpAddr::V6(own), IpAddr::V6(other)) => own.segments()[..4] == other.segments()[..4],
+            _ => false,
+        };
+        let is_spared = self.table.is_large() && is_beside && !self.has_further_addresses(nid);
+        if !is_spared || table::below(ctx.rng, ROUNDS_PER_TURN) == 0 {
+            return None;
+        }
+        self.table.pick_partners(1, &[], ctx.rng).pop()
     }
 
     pub(super) fn is_probing(&self, nid: Nid) -> bool {

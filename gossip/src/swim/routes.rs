@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use compact::BTreeMap;
 
 use crate::api::{Event, Route};
-use crate::member::Nid;
+use crate::member::{Member, Nid};
 use crate::message::tag;
 use crate::outbox::Dest;
 use crate::swim::{Ctx, Swim, Timer, probe};
@@ -67,7 +67,7 @@ struct Challenge {
 
 /// An address that has answered.
 #[derive(Debug, Clone, Copy)]
-struct Proven {
+struct Verified {
     addr: SocketAddr,
     rank: Rank,
     /// This node's address, as the member sees it.
@@ -112,7 +112,7 @@ impl Addresses {
 #[derive(Debug, Default)]
 struct Peer {
     addresses: Addresses,
-    proven: Option<Proven>,
+    verified: Option<Verified>,
     pending: Vec<Challenge>,
     /// Rounds since the route has last answered.
     misses: u8,
@@ -179,21 +179,31 @@ impl Swim {
 
     /// The route to a member, if a challenge has shown one.
     pub(crate) fn route(&self, nid: Nid) -> Option<Route> {
-        let Proven { addr, rank, seen } = self.routes.peers.get(&nid)?.proven?;
+        let Verified { addr, rank, seen } = self.routes.peers.get(&nid)?.verified?;
         let is_behind_nat = self.own_rank(seen) >= Rank::Translated;
         Some(Route { addr, is_translated: rank >= Rank::Translated, is_behind_nat })
     }
 
+    /// Whether a member has signed any, or has sent from one.
+    pub(super) fn has_further_addresses(&self, nid: Nid) -> bool {
+        self.routes.peers.contains_key(&nid)
+    }
+
+    pub(crate) fn routes(&self) -> impl Iterator<Item = (&Member, Route)> {
+        let route = |nid: &Nid| Some((&self.table.get(*nid)?.member, self.route(*nid)?));
+        self.routes.peers.keys().filter_map(route)
+    }
+
     /// Whether what is sent to a member may end at a third party.
     pub(super) fn is_route_unconfirmed(&self, nid: Nid) -> bool {
-        let proven = self.routes.peers.get(&nid).and_then(|peer| peer.proven);
-        proven.is_some_and(|proven| proven.rank == Rank::Unconfirmed)
+        let verified = self.routes.peers.get(&nid).and_then(|peer| peer.verified);
+        verified.is_some_and(|verified| verified.rank == Rank::Unconfirmed)
     }
 
     /// The extra time for a member to refute a suspicion.
     pub(super) fn mapping_grace_us(&self, nid: Nid) -> u64 {
-        let proven = self.routes.peers.get(&nid).and_then(|peer| peer.proven);
-        let depends_on_mapping = proven.map_or(self.routes.is_masqueraded, |it| {
+        let verified = self.routes.peers.get(&nid).and_then(|peer| peer.verified);
+        let depends_on_mapping = verified.map_or(self.routes.is_masqueraded, |it| {
             it.rank.max(self.own_rank(it.seen)) >= Rank::Observed
         });
         if depends_on_mapping { MAPPING_GRACE_US } else { 0 }
@@ -203,7 +213,7 @@ impl Swim {
     pub(super) fn addresses_of(&self, nid: Nid, own: SocketAddr) -> Vec<SocketAddr> {
         let Some(peer) = self.routes.peers.get(&nid) else { return vec![own] };
         let mut all = Vec::from_iter(peer.addresses.all(own));
-        all.extend(peer.proven.map(|proven| proven.addr).filter(|addr| !all.contains(addr)));
+        all.extend(peer.verified.map(|verified| verified.addr).filter(|addr| !all.contains(addr)));
         all
     }
 
@@ -234,22 +244,22 @@ impl Swim {
         if self.routes.is_behind_nat {
             self.routes.peers.entry(nid).or_default();
         }
-        let Some(Peer { addresses, proven, misses, .. }) = self.routes.peers.get_mut(&nid) else {
+        let Some(Peer { addresses, verified, misses, .. }) = self.routes.peers.get_mut(&nid) else {
             return;
         };
         let rank = |addr| addresses.rank(own, addr);
-        if let Some(proven) = proven {
+        if let Some(verified) = verified {
             // An address that the member no longer signs may be someone else's now.
-            let signed = Some(rank(proven.addr)).filter(|rank| *rank != Rank::Observed);
+            let signed = Some(rank(verified.addr)).filter(|rank| *rank != Rank::Observed);
             let unsigned =
-                if proven.rank < Rank::Observed { Rank::Unconfirmed } else { proven.rank };
-            proven.rank = signed.unwrap_or(unsigned);
+                if verified.rank < Rank::Observed { Rank::Unconfirmed } else { verified.rank };
+            verified.rank = signed.unwrap_or(unsigned);
         }
         *misses = (*misses).min(MISSES_MAX);
         // Any other address is tried only when a probe goes unanswered.
         let has_better = addresses.all(own).any(|addr| rank(addr) < rank(own));
         let is_translated = !addresses.translated.is_empty() || self.routes.is_behind_nat;
-        if has_better || is_translated || proven.is_some() {
+        if has_better || is_translated || verified.is_some() {
             self.plan_round(nid, 0, ctx);
             self.report_route(nid, ctx);
         }
@@ -297,9 +307,9 @@ impl Swim {
         };
         let (own, timeout_us) = (entry.member.addr, entry.ack_timeout_us(&self.timing));
         let has_failed = peer.misses >= MISSES_MAX;
-        peer.proven.take_if(|proven| has_failed && proven.rank == Rank::Unconfirmed);
-        let mut targets = Vec::from_iter(peer.proven.map(|proven| proven.addr));
-        let working = peer.proven.filter(|_| peer.misses == 0);
+        peer.verified.take_if(|verified| has_failed && verified.rank == Rank::Unconfirmed);
+        let mut targets = Vec::from_iter(peer.verified.map(|verified| verified.addr));
+        let working = peer.verified.filter(|_| peer.misses == 0);
         if working.is_none() || peer.search.0 <= ctx.now_us {
             let is_better =
                 |addr| working.is_none_or(|it| peer.addresses.rank(own, addr) < it.rank);
@@ -337,13 +347,14 @@ impl Swim {
         let Some(own) = entry.map(|entry| entry.member.addr) else { return };
         let peer = self.routes.peers.entry(nid).or_default();
         let rank = peer.addresses.rank(own, from);
-        let is_worse = peer.proven.is_some_and(|proven| proven.rank < rank && peer.misses <= 1);
+        let is_worse =
+            peer.verified.is_some_and(|verified| verified.rank < rank && peer.misses <= 1);
         let is_recent =
             |it: &Challenge| it.to.ip() == from.ip() && ctx.now_us < it.sent_us + SOURCE_PAUSE_US;
         if is_worse || peer.pending.iter().any(is_recent) {
             return;
         }
-        if peer.proven.is_none() && peer.misses == 0 {
+        if peer.verified.is_none() && peer.misses == 0 {
             self.plan_round(nid, 0, ctx);
         }
         self.challenge(nid, from, ctx);
@@ -370,7 +381,7 @@ impl Swim {
         // Anyone may have written `to`, so it is only a reason to ask.
         if self.own_rank(to) >= Rank::Translated && self.table.get(nid).is_some() {
             let peer = self.routes.peers.entry(nid).or_default();
-            if peer.proven.is_none_or(|proven| proven.seen != to) {
+            if peer.verified.is_none_or(|verified| verified.seen != to) {
                 self.plan_round(nid, REFRESH_PAUSE_US, ctx);
             }
         }
@@ -400,8 +411,8 @@ impl Swim {
             Rank::Observed if from != to || !is_direct => Rank::Unconfirmed,
             rank => rank,
         };
-        let old = peer.proven;
-        let keeps = |old: Proven| {
+        let old = peer.verified;
+        let keeps = |old: Verified| {
             // A router's new mapping replaces its last one.
             let is_better = rank < old.rank || (rank, old.rank) == (Rank::Observed, Rank::Observed);
             old.addr != to && !is_better && peer.misses < MISSES_MAX
@@ -413,7 +424,7 @@ impl Swim {
             (entry.member.rtt_us, entry.needs_relay, peer.search) = (0, false, (0, 0));
         }
         probe::measure(entry, ctx.now_us.saturating_sub(sent_us));
-        (peer.proven, peer.misses) = (Some(Proven { addr: to, rank, seen }), 0);
+        (peer.verified, peer.misses) = (Some(Verified { addr: to, rank, seen }), 0);
         if let Some(retry_us) = peer.due_us.take() {
             self.timers.cancel(retry_us, Timer::Route(nid));
         }

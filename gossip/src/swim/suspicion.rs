@@ -12,6 +12,8 @@ const VERIFIERS: usize = 8;
 const VERIFIERS_UNDER_LOAD: usize = 3;
 /// A suspicion lasts longer by this many times the excess delay: a refutation takes several hops.
 const SUSPICION_DELAYS: u64 = 10;
+/// Gossip rounds in which a death reaches all nodes of a large flock.
+const VERDICT_ROUNDS: u64 = 4;
 /// Up to this many suspects, or an eighth of the members, are an ordinary failure.
 const SUSPECTS_FEW: usize = 3;
 
@@ -160,7 +162,12 @@ impl Swim {
         }
         // Acks or a refutation may be among unread datagrams.
         let read_us = self.unread_since_us.map_or(0, |_| ctx.now_us + self.timing.nack_us());
-        let extension_us = self.extension_us(ctx.now_us);
+        let mut extension_us = self.extension_us(ctx.now_us);
+        if !suspicion.verified && !suspicion.reported_dead && self.table.is_large() {
+            // Otherwise hundreds would probe it while the verifiers' verdict is on its way.
+            let round_us = self.timing.gossip_us + self.excess_us(ctx.now_us);
+            extension_us += suspicion.grace_us + VERDICT_ROUNDS * round_us;
+        }
         let extended_us =
             if extension_us > 0 { suspicion.since_us + suspicion.min_us + extension_us } else { 0 };
         if read_us.max(extended_us) > ctx.now_us {

@@ -1,6 +1,7 @@
 //! The member list, with its bucket hashes and random peer selection.
 
 mod entry;
+mod partners;
 
 pub(crate) use entry::{Entry, Suspicion};
 
@@ -410,7 +411,7 @@ mod tests {
     use super::*;
     use crate::member::State;
 
-    fn member(name: &str) -> Member {
+    pub(super) fn member(name: &str) -> Member {
         let addr = SocketAddr::from(([10, 0, 0, 1], 7400));
         let state = State::Alive;
         Member { name: name.into(), addr, generation: 1, incarnation: 0, state, rtt_us: 0 }

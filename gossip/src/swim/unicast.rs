@@ -193,7 +193,7 @@ impl Swim {
     ) -> Vec<Nid> {
         let needs_relay = |nid: &Nid| self.table.get(*nid).is_some_and(|it| it.needs_relay);
         if !needs_relay(&target) {
-            return self.table.pick(count, &not, ctx.rng);
+            return self.table.pick_partners(count, &not, ctx.rng);
         }
         not.extend(self.table.live().iter().copied().filter(needs_relay));
         let last = self.unicasts.peers.get(&target).and_then(|it| it.helper);

@@ -8,8 +8,12 @@ use super::{CHECKS_MAX, FailedProbe, Port, Signal};
 use crate::api::{MemberState, Output};
 use crate::view::{Node, View};
 
-/// One peer is probed this often, whatever the size of the flock.
-const ROUND_US: u64 = 3_000_000;
+/// One peer is probed this often.
+const ROUND_US: u64 = 4_000_000;
+/// Each probe goes to another peer, after an ARP broadcast that all machines read. So a round takes
+/// longer for each so many nodes, up to the factor below.
+const NODES_PER_ROUND: usize = 32;
+const ROUND_FACTOR_MAX: usize = 3;
 /// An unanswered probe is repeated after this time.
 const RETRY_US: u64 = 1_000_000;
 /// A path is broken after this many in a row. At 10 % loss, one check in 20,000 fails by chance.
@@ -94,7 +98,11 @@ impl Prober {
     }
 
     fn begin_round(&mut self, view: &View) {
-        let next_us = view.now_us + ROUND_US;
+        let factor = (view.live() / NODES_PER_ROUND).clamp(1, ROUND_FACTOR_MAX) as u64;
+        // An overloaded flock loses probes, and more of them would add to its load.
+        let next_us = view.now_us + factor * ROUND_US + 16 * view.delay_us;
+        // The agent wakes at whole seconds anyway.
+        let next_us = next_us - next_us % 1_000_000;
         let (last, due_us) = self.round.get_or_insert_with(|| (view.me.clone(), next_us));
         if view.now_us < *due_us {
             return;
@@ -152,8 +160,8 @@ mod tests {
 
     #[test]
     fn the_cost_does_not_grow_with_the_flock_and_an_earlier_build_is_not_probed() {
-        for nodes in [2, 5, 1_000] {
-            assert_eq!(minute(nodes, ("n2", Port::Overlay)), (40, Vec::new()));
+        for (nodes, probes) in [(2, 30), (5, 30), (1_000, 10)] {
+            assert_eq!(minute(nodes, ("n2", Port::Overlay)), (probes, Vec::new()));
         }
     }
 

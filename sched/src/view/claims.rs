@@ -1,9 +1,10 @@
 //! All claims, by id and by app. Those that this node runs or coordinates are read often and stay
 //! decoded; those that it knows only from the map are [packed](crate::packed).
 
+use std::net::Ipv4Addr;
 use std::ops::{Bound, Deref};
 
-use compact::{Arena, BTreeMap, Handle, Interner, Item, Symbol, insert_tight};
+use compact::{Arena, BTreeMap, BTreeSet, Handle, Interner, Item, Symbol, insert_tight};
 use serde::{Deserialize, Serialize};
 
 use super::AppKey;
@@ -85,6 +86,17 @@ impl Claims {
         self.view(self.position(id)?)
     }
 
+    /// A claim's IPv4 address, without unpacking the rest.
+    pub(super) fn address(&self, id: ClaimId) -> Option<Ipv4Addr> {
+        match self.entries.get(self.position(id)?) {
+            Item::Whole((_, claim)) => claim.record.ip.parse().ok(),
+            Item::Packed(bytes) => {
+                let (head, own): (Head, _) = postcard::take_from_bytes(bytes).ok()?;
+                packed::address(*self.strings.get(Symbol(head.node))?.first_chunk()?, own)
+            }
+        }
+    }
+
     /// All claims, in order of id.
     pub(super) fn all(&self) -> impl Iterator<Item = ClaimView<'_>> {
         self.by_id.iter().filter_map(|at| self.view(*at))
@@ -100,6 +112,21 @@ impl Claims {
         let is_earlier = |at: &Handle| id_at(&self.entries, *at).digits()[..] <= *after.as_bytes();
         let start = if after.is_empty() { 0 } else { index.partition_point(is_earlier) };
         index[start..].iter().filter_map(|at| self.view(*at))
+    }
+
+    /// An app's claims in these slots. The others stay packed.
+    pub(super) fn in_slots<'a>(
+        &'a self,
+        app: &AppKey,
+        slots: &'a BTreeSet<u32>,
+    ) -> impl Iterator<Item = ClaimView<'a>> + use<'a> {
+        let slot = |at: &Handle| match self.entries.get(*at) {
+            Item::Whole((_, claim)) => Some(claim.record.slot),
+            Item::Packed(bytes) => packed::slot(postcard::take_from_bytes::<Head>(bytes).ok()?.1),
+        };
+        let index = self.by_app.get(app).into_iter().flatten();
+        let wanted = index.filter(move |at| slot(at).is_some_and(|slot| slots.contains(&slot)));
+        wanted.filter_map(|at| self.view(*at))
     }
 
     /// An app's claims on one node.
@@ -329,6 +356,10 @@ mod tests {
             let app = AppKey::new("", "app1");
             let of_app = later().filter(|claim| app.owns(&claim.record));
             prop_assert!(claims.of(&app, &after).map(found).eq(of_app.map(wanted)));
+            prop_assert!(model.iter().all(|(id, it)| claims.address(*id) == it.record.ip.parse().ok()));
+            let slots = BTreeSet::from([1, 2, 7]);
+            let in_slots = model.values().filter(|it| app.owns(&it.record) && slots.contains(&it.record.slot));
+            prop_assert!(claims.in_slots(&app, &slots).map(found).eq(in_slots.map(wanted)));
             model.keys().for_each(|id| drop(claims.remove(*id)));
             prop_assert_eq!((claims.len(), claims.apps_after(None).count()), (0, 0));
             prop_assert_eq!((claims.strings.count(), claims.entries.packed_bytes()), (0, 0));

@@ -39,6 +39,9 @@ pub(super) struct StaleClaims {
 
 impl StaleClaims {
     fn on(node: &str, cluster: &Cluster) -> BTreeMap<String, AppKey> {
+        if !cluster.sched.repeats_an_address(node) {
+            return BTreeMap::new();
+        }
         let claims = cluster.sched.claims_on(node).filter(|record| record.holds());
         let mut claims: Vec<_> =
             claims.filter_map(|record| Some((record.ip.parse().ok()?, record))).collect();

@@ -9,6 +9,11 @@ use super::LocalPods;
 use crate::node::network::AddressOwner;
 use crate::node::{Cluster, Network, Outbox};
 
+/// The pause between two batches, for each step of [`Cluster::batch_factor`], grows with the lists:
+/// every node with a pod of an app reads all of the app's claims.
+const PAUSE_US_PER_BYTE: u64 = 30;
+const PAUSE_MAX_US: u64 = 600_000;
+
 impl LocalPods {
     pub(crate) fn peers_changed(&mut self) {
         self.peer_files.changed();
@@ -35,6 +40,8 @@ impl LocalPods {
             made.map(|(claim, pod)| (claim.clone(), app_of(pod.record()))).collect();
         let apps: BTreeSet<&App> = pods.iter().map(|(_, app)| app).collect();
         let texts = peer_lists(&apps, cluster, network);
+        let bytes = texts.values().map(Vec::len).sum::<usize>() as u64;
+        let pause_us = (bytes * PAUSE_US_PER_BYTE).clamp(WRITE_EVERY_US, PAUSE_MAX_US);
 
         let pods = pods.iter().map(|(claim, app)| (claim.as_str(), app));
         let files: Vec<_> = self
@@ -45,7 +52,7 @@ impl LocalPods {
             .map(|(path, claim, text)| (claim, path, text))
             .collect();
         self.peer_files.pause_until(
-            now_us + WRITE_EVERY_US * (cluster.batch_factor() - 1) + cluster.overload_pause_us(),
+            now_us + pause_us * (cluster.batch_factor() - 1) + cluster.overload_pause_us(),
         );
         if files.is_empty() {
             return;

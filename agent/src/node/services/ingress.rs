@@ -63,6 +63,10 @@ impl Ingress {
         (self.acme_hosts, self.endpoints) = (None, None);
     }
 
+    pub(super) fn member_changed(&mut self) {
+        self.acme_hosts = None;
+    }
+
     /// The ports on which it listens. Another program of the host may have the others.
     pub(super) fn ports(&self) -> Vec<u16> {
         self.state.open.clone()

@@ -167,12 +167,12 @@ impl Services {
         lines.extend(unpublished(namespace, app, cluster).into_iter().map(|(_, line)| line));
         let pending = self.ingress.pending_certificates(&name);
         lines.extend(pending.map(|host| format!("{host}: its certificate is being ordered")));
-        let (live, own) = (cluster.live_nodes(), conflicts.join("; "));
+        let own = conflicts.join("; ");
         let mut seen = BTreeSet::from([own.as_str()]);
         let others = cluster
             .nodes
             .iter()
-            .filter(|(node, _)| *node != cluster.name() && live.contains(*node));
+            .filter(|(node, _)| *node != cluster.name() && cluster.is_serving(node));
         for (node, record) in others {
             if let Some(reason) = conflicts_of(record).remove(name.as_str())
                 && seen.len() <= NAMED_MAX

@@ -129,7 +129,7 @@ impl Replica {
         self.flush_at = None;
         let peers: Vec<Dest> = ctx
             .table
-            .pick(FANOUT, &[], ctx.rng)
+            .pick_partners(FANOUT, &[], ctx.rng)
             .into_iter()
             .filter_map(|nid| ctx.table.get(nid).map(|e| e.dest(nid)))
             .collect();

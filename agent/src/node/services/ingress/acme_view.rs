@@ -54,7 +54,6 @@ pub(super) fn build(
 
 /// Nodes must match by their signed labels too: a compromised node can report any label.
 fn key_holders(selector: &[Expr], cluster: &Cluster) -> Arc<[Peer]> {
-    let live = cluster.live_nodes();
     let peers = cluster.nodes.iter().filter_map(|(name, record)| {
         let key = cluster.trust.node(name).filter(|_| Ingress.is_in(&record.features))?;
         let mut signed = key.labels;
@@ -62,7 +61,7 @@ fn key_holders(selector: &[Expr], cluster: &Cluster) -> Arc<[Peer]> {
         signed.insert("node".into(), name.clone());
         let matches = selector.iter().all(|e| e.holds(&signed) && e.holds(&record.labels));
         let key = key.sealing.as_slice().try_into().ok().filter(|_| matches)?;
-        Some(Peer { name: name.clone(), key, live: live.contains(name.as_str()) })
+        Some(Peer { name: name.clone(), key, live: cluster.is_serving(name) })
     });
     peers.collect()
 }

@@ -93,7 +93,7 @@ impl Ingress {
 impl Services {
     /// The host names of all apps that these grants show, and all routes on those names.
     pub(crate) fn ingress_routes(&self, grants: &Grants, cluster: &Cluster) -> Vec<IngressRoute> {
-        let (settings, live) = (settings(cluster).0, cluster.live_nodes());
+        let settings = settings(cluster).0;
         let (names, mut routes) = (tenancy::hosts(cluster), Vec::new());
         for spec in cluster.sched.publishing() {
             let app = (spec.namespace.clone(), spec.app.clone());
@@ -101,7 +101,7 @@ impl Services {
             for publish in &spec.publish {
                 let Some(web) = &publish.web else { continue };
                 let nodes = cluster.nodes.iter().filter(|(name, node)| {
-                    live.contains(*name)
+                    cluster.is_serving(name)
                         && crate::features::Ingress.is_in(&node.features)
                         && publish.nodes.iter().all(|e| e.holds(&node.labels))
                 });
