@@ -1,7 +1,7 @@
 //! What every test shares: kernel, image, helper binaries; built once a run.
 
 use abi::Arch;
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, ensure};
 use images::{Extra, Flavour, Initramfs, Kernel, Set, deb::Apt};
 use std::{
     path::{Path, PathBuf},
@@ -16,17 +16,11 @@ pub const HELLO: &str = "usr/lib/quelea-hello/hello";
 
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// The node binary; built when absent.
-    pub quelead: Option<PathBuf>,
-    /// The operator's binary; built when absent.
-    pub quelea: Option<PathBuf>,
-    /// The example workload; built when absent.
-    pub hello: Option<PathBuf>,
     /// The directory with the programs for arm64 machines.
     pub arm64: Option<PathBuf>,
     /// A `quelead` without cargo features.
     pub minimal: Option<PathBuf>,
-    /// A directory with all programs, so that none is built.
+    /// The directory with `quelead`, `quelea`, `hello` and `quelea-guest`.
     pub built: Option<PathBuf>,
     /// Cargo profile of the programs.
     pub profile: Option<String>,
@@ -58,7 +52,7 @@ pub struct Env {
     pub release: String,
     /// An initramfs with the helper as `/init`: boots the machine, but runs no agent.
     pub bare: Vec<u8>,
-    /// quelead as `/init`, with the helper in front; `None`: it does not build.
+    /// quelead as `/init`, with the helper in front; `None`: there is no quelead.
     pub node: Option<Vec<u8>>,
     /// Why there is no node image.
     pub node_missing: String,
@@ -76,30 +70,23 @@ pub struct Env {
 }
 
 impl Env {
-    /// Builds binaries and images.
+    /// Builds the images.
     ///
     /// # Errors
-    /// When there is no kernel, or the helper cannot be built. A quelead that cannot be built is no
-    /// error: the tests that need it are skipped by name.
+    /// When there is no kernel or no helper. Without a quelead, the tests that need it are skipped
+    /// by name.
     pub fn prepare(options: &Options) -> Result<Self> {
-        let bin_dir = bin_dir()?;
-        let target = bin_dir.parent().context("target directory")?;
-        let cache = options.cache.clone().unwrap_or_else(|| target.join("kernels"));
+        let built = options.built.as_ref().context("no --built DIR; run `cargo xtask qemu`")?;
+        let cache = options.cache.clone().unwrap_or_else(|| built.with_file_name("kernels"));
         let flavour = if options.oldest { Flavour::Oldest } else { Set::Qemu.flavour() };
         let kernel = Kernel::fetch(flavour, &Apt::new(Arch::HOST, &cache))?;
-        let profile = options.profile.as_deref().unwrap_or("release");
-        let program = |name: &str| match &options.built {
-            Some(dir) => Ok(dir.join(name)),
-            None => built(&bin_dir, name, profile),
+        let program = |name: &str| {
+            let path = built.join(name);
+            ensure!(path.exists(), "{} is missing", path.display());
+            Ok(path)
         };
-        let guest = program("quelea-guest")?;
-        let find = |given: &Option<PathBuf>, name: &str| match given {
-            Some(path) => Ok(path.clone()),
-            None => program(name),
-        };
-        let quelead = find(&options.quelead, "quelead");
-        let quelea = find(&options.quelea, "quelea");
-        let hello = find(&options.hello, "hello").ok();
+        let (guest, hello) = (program("quelea-guest")?, program("hello").ok());
+        let (quelead, quelea) = (program("quelead"), program("quelea"));
 
         let bare = Initramfs::build(Set::Qemu, &kernel, &guest, &[])?;
         // The oldest is packed by LZ4.
@@ -210,19 +197,6 @@ pub(crate) fn with_helper(mut image: Initramfs, guest: &Path) -> Result<Vec<u8>>
     Ok(image.archive.to_bytes())
 }
 
-/// Where cargo puts binaries of this profile.
-fn bin_dir() -> Result<PathBuf> {
-    let exe = std::env::current_exe().context("own path")?;
-    let dir = exe.parent().context("own directory")?;
-    // Test executables live one deeper.
-    let dir = if dir.ends_with("deps") { dir.parent().context("own directory")? } else { dir };
-    Ok(dir.to_owned())
-}
-
-/// Built in one command, as `cargo xtask qemu` does. Separate builds would enable other features
-/// and recompile the dependencies.
-const PACKAGES: [&str; 4] = ["quelead", "quelea", "hello", "qemu-tests"];
-
 /// Cargo in the workspace's root.
 pub(crate) fn cargo() -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
@@ -235,22 +209,4 @@ pub(crate) fn cargo() -> Command {
         }
     }
     cargo
-}
-
-/// Builds a binary and returns its path.
-fn built(bin_dir: &Path, name: &str, profile: &str) -> Result<PathBuf> {
-    let mut build = cargo();
-    build.args(["build", "--quiet", "--bin", name, "--profile", profile]);
-    build.args(PACKAGES.iter().flat_map(|package| ["--package", package]));
-    let out = build.output().context("start cargo")?;
-    let dir = if profile == "dev" { "debug" } else { profile };
-    let path = bin_dir.with_file_name(dir).join(name);
-    if !out.status.success() {
-        let text = String::from_utf8_lossy(&out.stderr);
-        bail!("cargo build --bin {name}: {}", text.lines().next().unwrap_or("failed"));
-    }
-    if !path.exists() {
-        bail!("cargo left no {}", path.display());
-    }
-    Ok(path)
 }

@@ -6,7 +6,7 @@ use qemu_tests::{
     Env, Options, accel,
     figures::Figure,
     pace,
-    scenario::{ALL, Outcome, Scenario},
+    scenario::{ALL, Kind, Outcome, Scenario},
     vm,
 };
 use std::{process::ExitCode, time::Instant};
@@ -14,7 +14,7 @@ use std::{process::ExitCode, time::Instant};
 const USAGE: &str = "\
 usage: qemu-tests [NAME...] [--smoke] [--list] [options]
 
-  NAME            run these (a prefix is enough); all when none is given
+  NAME            run these (a prefix is enough); all but the benchmarks when none is given
   --smoke         run the short set, with --no-skip
   --no-skip       a scenario that cannot be tried fails
   --list          list the scenarios
@@ -22,15 +22,12 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
                   replicated_volume_life_cycle or install_rack_runs_alone (`upgrade`), or this
                   fault of debian_chaos or replicated_database_outlives_faults; may be repeated
   --minutes N     how long debian_chaos injects faults (default 5)
-  --quelead FILE  the node binary (default: cargo build --release -p quelead)
-  --quelea FILE   the operator's binary (default: cargo build --release -p quelea)
-  --hello FILE    the example workload (default: cargo build --release -p hello)
-  --built DIR     take all three and quelea-guest from there, and build nothing
-  --arm64 DIR     the programs for arm64_*, which `cargo xtask qemu` builds
+  --built DIR     quelead, quelea, hello and quelea-guest, which `cargo xtask qemu` builds
+  --arm64 DIR     the programs for arm64_*, likewise
   --minimal FILE  the quelead for minimal_node, likewise
   --oldest        on the oldest kernel that nodes run on, Debian 12's own
   --stand-in      the test helper is PID 1 and keeps quelead's agent running
-  --profile NAME  cargo profile of what is built (default release)
+  --profile NAME  cargo profile of the programs (default release)
   --cache DIR     where kernel packages are kept (default: beside cargo's output)
   --seed N        seed of the fabric's losses and of debian_chaos
   --json          figures alone on stdout; the rest on stderr
@@ -81,9 +78,6 @@ fn parse() -> Result<Option<Args>> {
             Long("list") => args.list = true,
             Long("json") => args.json = true,
             Long("keep") => args.options.keep = true,
-            Long("quelead") => args.options.quelead = Some(parser.value()?.into()),
-            Long("quelea") => args.options.quelea = Some(parser.value()?.into()),
-            Long("hello") => args.options.hello = Some(parser.value()?.into()),
             Long("arm64") => args.options.arm64 = Some(parser.value()?.into()),
             Long("minimal") => args.options.minimal = Some(parser.value()?.into()),
             Long("oldest") => args.options.oldest = true,
@@ -105,8 +99,13 @@ fn chosen(args: &Args) -> Result<Vec<&'static Scenario>> {
         }
     }
     let wanted = |s: &&Scenario| {
+        let is_default = match s.kind {
+            Kind::Smoke => true,
+            Kind::Full => !args.smoke,
+            Kind::Benchmark => !args.smoke && args.list,
+        };
         let named = args.names.iter().any(|name| s.name.starts_with(name.as_str()));
-        named || (args.names.is_empty() && (!args.smoke || s.smoke))
+        named || (args.names.is_empty() && is_default)
     };
     Ok(ALL.iter().filter(wanted).collect())
 }
@@ -128,7 +127,12 @@ fn run() -> Result<bool> {
     let chosen = chosen(&args)?;
     if args.list {
         for s in chosen {
-            println!("{:<36} {}{}", s.name, s.about, if s.smoke { " [smoke]" } else { "" });
+            let mark = match s.kind {
+                Kind::Smoke => " [smoke]",
+                Kind::Full => "",
+                Kind::Benchmark => " [benchmark]",
+            };
+            println!("{:<36} {}{mark}", s.name, s.about);
         }
         return Ok(true);
     }

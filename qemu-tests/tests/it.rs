@@ -1,5 +1,5 @@
 //! The command line that `cargo xtask test` relies on. With this file, `cargo test` also builds the
-//! harness and the guests' helper.
+//! harness.
 
 use std::process::Command;
 

@@ -1,17 +1,21 @@
 //! The name and purpose of each scenario.
 
 use super::{
-    Run, Scenario, arm64, boot, data, debian, edge, fence, flock, installed, kernels, limits,
+    Kind, Run, Scenario, arm64, boot, data, debian, edge, fence, flock, installed, kernels, limits,
     netboot, network, network_volumes, no_shell, power, rack, replicated_volumes, servers,
     shared_volumes, small, state, stranger, suites,
 };
 
 const fn full(name: &'static str, run: Run, about: &'static str) -> Scenario {
-    Scenario { name, about, smoke: false, run }
+    Scenario { name, about, kind: Kind::Full, run }
 }
 
 const fn smoke(name: &'static str, run: Run, about: &'static str) -> Scenario {
-    Scenario { name, about, smoke: true, run }
+    Scenario { name, about, kind: Kind::Smoke, run }
+}
+
+const fn benchmark(name: &'static str, run: Run, about: &'static str) -> Scenario {
+    Scenario { name, about, kind: Kind::Benchmark, run }
 }
 
 /// All of them, in the order they run.
@@ -83,7 +87,7 @@ pub const ALL: &[Scenario] = &[
         "a clock in 1999 is set to the day the kernel was built",
     ),
     smoke("mesh_forms_3", flock::mesh_forms_3, "three machines, one view, from power on"),
-    full("mesh_forms_5", flock::mesh_forms_5, "five machines, one view, from power on"),
+    benchmark("mesh_forms_5", flock::mesh_forms_5, "five machines, one view, from power on"),
     full(
         "partition_minority_heals",
         flock::partition_minority_heals,
@@ -266,7 +270,7 @@ pub const ALL: &[Scenario] = &[
         network_volumes::backup::drill::run,
         "a second flock recovers with --drill, and changes nothing on the NFS server or in the repository",
     ),
-    full(
+    benchmark(
         "backup_of_large_volumes",
         network_volumes::backup::large::run,
         "the longest pause of an app whose volume has a million files, or 10 GB",
@@ -326,7 +330,7 @@ pub const ALL: &[Scenario] = &[
         replicated_volumes::sizes::terabyte,
         "a new volume of 1 TiB can fail over within two minutes",
     ),
-    full(
+    benchmark(
         "replicated_resync_speed",
         replicated_volumes::sizes::resync,
         "a blank disk fetches the 2 GB that are used, beside a plain TCP copy",
@@ -346,7 +350,7 @@ pub const ALL: &[Scenario] = &[
         replicated_volumes::database::faults,
         "PostgreSQL under load loses no commit in 30 faults, and passes pg_amcheck",
     ),
-    full(
+    benchmark(
         "replicated_database_speed",
         replicated_volumes::database::speed,
         "pgbench on a replicated volume, beside a plain one",
@@ -558,7 +562,7 @@ pub const ALL: &[Scenario] = &[
         debian::cargo_install,
         "`cargo install --git` of the last commit, then `quelea up` on a Debian 13 server, runs an app",
     ),
-    full(
+    benchmark(
         "debian_wireguard",
         debian::wireguard,
         "CPU cost of the overlay, of kernel WireGuard and of plain routing between the same two servers",

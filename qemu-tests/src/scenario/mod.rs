@@ -47,9 +47,17 @@ pub struct Scenario {
     pub name: &'static str,
     /// One line for people.
     pub about: &'static str,
-    /// Part of the short set that every change runs, with unoptimised programs.
-    pub smoke: bool,
+    pub kind: Kind,
     pub run: Run,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Part of the short set that every change runs, with unoptimised programs.
+    Smoke,
+    Full,
+    /// It measures what other scenarios prove, and runs only by name.
+    Benchmark,
 }
 
 type Run = fn(&Env, &str) -> Result<Outcome>;

@@ -78,7 +78,7 @@ pub(crate) fn packages(tier: Tier) -> Vec<Requirement<'static>> {
 /// Options of `cargo xtask qemu`.
 #[derive(Args, Default)]
 pub(crate) struct Options {
-    /// Scenarios to run, a prefix is enough; all of them (hours) when none is named
+    /// Scenarios to run, a prefix is enough; all but the benchmarks (hours) if none is named
     pub(crate) names: Vec<String>,
     /// Run the short set of `cargo xtask test`
     #[arg(long, conflicts_with = "names")]
@@ -154,6 +154,7 @@ pub(crate) fn chaos(Chaos { minutes, seed, only }: Chaos) -> Result<()> {
 fn build(profile: &str) -> Command {
     let mut build = run::cargo(&["build", "--quiet", "--locked", "--profile", profile]);
     build.args(["-p", "quelead", "-p", "quelea", "-p", "hello", "-p", "qemu-tests"]);
+    build.args(["-p", "quelea-guest"]);
     build
 }
 
@@ -168,12 +169,13 @@ fn unoptimised_programs() -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Runs the short set with the tests' build, or every scenario with release binaries.
+/// Runs the short set with the tests' build, or all but the benchmarks with release binaries.
 pub(crate) fn stage(run: &mut Run) -> Result<()> {
     let smoke = run.tier == Tier::Default;
     let mut list = Command::new(run::build_tests()?.dir.join("qemu-tests"));
     let list = run::output(list.arg("--list").args(smoke.then_some("--smoke")))?;
-    list.lines().filter_map(|line| line.split(' ').next()).try_for_each(|name| {
+    let checks = list.lines().filter(|line| !line.ends_with("[benchmark]"));
+    checks.filter_map(|line| line.split(' ').next()).try_for_each(|name| {
         let profile = if smoke { "dev" } else { "release" }.into();
         let options = Options { names: vec![name.into()], profile, seed: 1, ..Options::default() };
         run.check(name, || run::check(harness(&options)?.arg("--no-skip")))
@@ -206,10 +208,16 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
 
 /// Builds the programs, and returns the command that runs the scenarios.
 fn harness(options: &Options) -> Result<Command> {
-    let mut command = match options.profile.as_str() {
-        "release" => run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests", "--"]),
-        "dev" => Command::new(run::build_tests()?.dir.join("qemu-tests")),
-        profile => Command::new(run::built(&mut build(profile))?.dir.join("qemu-tests")),
+    let optimised = match options.profile.as_str() {
+        "release" | "dev" => None,
+        profile => Some(run::built(&mut build(profile))?.dir),
+    };
+    let mut command = match &optimised {
+        Some(dir) => Command::new(dir.join("qemu-tests")),
+        None if options.profile == "dev" || run::has_built_tests() => {
+            Command::new(run::build_tests()?.dir.join("qemu-tests"))
+        }
+        None => run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests", "--"]),
     };
     packages::expose(&mut command).env("QUELEA_TEST_WRAPPER", run::test_wrapper());
     command.current_dir(run::root()).args(&options.names);
@@ -227,9 +235,11 @@ fn harness(options: &Options) -> Result<Command> {
     if options.list {
         return Ok(command);
     }
-    if options.profile == "dev" {
-        command.arg("--built").arg(unoptimised_programs()?);
-    }
+    command.arg("--built").arg(match optimised {
+        Some(dir) => dir,
+        None if options.profile == "dev" => unoptimised_programs()?,
+        None => run::build_release_with_guest()?,
+    });
     if options.selects("arm64") {
         command.arg("--arm64").arg(arm64::programs(&options.profile)?);
     }
@@ -237,15 +247,9 @@ fn harness(options: &Options) -> Result<Command> {
     // Shared with `cargo xtask image`; CI keeps it between runs.
     let cache = options.cache.clone().unwrap_or_else(|| run::root().join("target/kernels"));
     command.arg("--cache").arg(cache);
-    if options.profile == "release" {
-        if options.selects("minimal") {
-            let host = crate::cross::Platform::HOST;
-            command.arg("--minimal").arg(run::build_minimal(host, "release", &[])?);
-        }
-        let built = run::build_release()?;
-        for name in ["quelead", "quelea", "hello"] {
-            command.arg(format!("--{name}")).arg(built.dir.join(name));
-        }
+    if options.profile == "release" && options.selects("minimal") {
+        let host = crate::cross::Platform::HOST;
+        command.arg("--minimal").arg(run::build_minimal(host, "release", &[])?);
     }
     Ok(command)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -15,11 +16,15 @@ use crate::{packages, run};
 /// It takes minutes longer than the other scripts, and mostly waits.
 const LONGEST: &str = "0346279/program.sh";
 
-static EARLY: Mutex<Option<JoinHandle<Result<()>>>> = Mutex::new(None);
+/// A running script, which ends with its result and its time.
+type Script = JoinHandle<(Result<()>, Duration)>;
 
-fn start(name: &str) -> Result<JoinHandle<Result<()>>> {
+static EARLY: Mutex<Option<Script>> = Mutex::new(None);
+
+fn start(name: &str) -> Result<Script> {
     let (built, path) = (&run::build_tests()?.dir, run::root().join("tools/released").join(name));
-    Ok(thread::spawn(move || script(&path, &[built])))
+    let start = Instant::now();
+    Ok(thread::spawn(move || (script(&path, &[built]), start.elapsed())))
 }
 
 /// Starts the longest script ahead of [`stage`], which takes its result or reports the error.
@@ -41,7 +46,8 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
             }
         }
         for (name, script) in scripts {
-            run.record(&name, script.join().unwrap_or_else(|panic| resume_unwind(panic)))?;
+            let (result, took) = script.join().unwrap_or_else(|panic| resume_unwind(panic));
+            run.record(&name, result, took)?;
         }
     }
     Ok(())

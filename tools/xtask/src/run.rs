@@ -91,11 +91,7 @@ struct Diagnostic {
 /// Flags added to those of `.cargo/config.toml` for release builds, to save space. Unwind
 /// tables are dropped, because these builds abort on panic (tests do unwind). Relocations are
 /// packed, which needs glibc 2.36. The linker keeps the symbols, for [`split_symbols`].
-/// Large stack frames are not inlined, because far
-/// offsets take longer instructions.
-fn small(profile: &str) -> String {
-    // Neither hoisting from loops nor unrolled copies: 3 % less code, and a little slower.
-    let more = if profile == "minimal" { " -disable-machine-licm -max-store-memcpy=2" } else { "" };
+fn small() -> String {
     let script = root().join("tools/xtask/src/no-unwind.ld");
     // Panic messages contain source paths; removing the builder's directories saves 40 kB.
     let sources = std::fs::read_dir(
@@ -108,7 +104,7 @@ fn small(profile: &str) -> String {
         sources.map(|dir| format!("'--remap-path-prefix={}=',", dir.path().display())),
     );
     format!(
-        r#"target.'cfg(target_os="linux")'.rustflags=[{remap}"-Cstrip=debuginfo","-Cllvm-args=-inline-max-stacksize=256{more}","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
+        r#"target.'cfg(target_os="linux")'.rustflags=[{remap}"-Cstrip=debuginfo","-Clink-arg=-Wl,-T,{},--no-eh-frame-hdr,--icf=all,-z,pack-relative-relocs"]"#,
         script.display()
     )
 }
@@ -143,12 +139,16 @@ fn split_symbols(platform: Platform, program: &Path) -> Result<()> {
 }
 
 fn build_command(platform: Platform, profile: &str) -> Result<Command> {
+    build_packages(platform, profile, platform.packages())
+}
+
+fn build_packages(platform: Platform, profile: &str, packages: &[&str]) -> Result<Command> {
     let mut build = platform.cargo("build")?;
     build.args(["--profile", profile, "--locked"]);
-    build.args(platform.packages().iter().flat_map(|package| ["-p", package]));
+    build.args(packages.iter().flat_map(|package| ["-p", package]));
     if is_small(profile) {
         // chitchat turns on zstd's formats from before 1.0, which nothing sends.
-        build.args(["--config", &small(profile), "--config", "env.CFLAGS='-UZSTD_LEGACY_SUPPORT'"]);
+        build.args(["--config", &small(), "--config", "env.CFLAGS='-UZSTD_LEGACY_SUPPORT'"]);
     }
     Ok(build)
 }
@@ -201,9 +201,33 @@ pub(crate) fn build_for(platform: Platform, profile: &str) -> Result<Binaries> {
     Ok(built)
 }
 
+/// Makes a directory of programs once in a run.
+fn once(made: &OnceLock<PathBuf>, make: impl FnOnce() -> Result<PathBuf>) -> Result<PathBuf> {
+    let dir = made.get().cloned().map_or_else(make, Ok)?;
+    Ok(made.get_or_init(|| dir).clone())
+}
+
 /// The release binaries, or those of the directory `$QUELEA_BUILT`.
 pub(crate) fn build_release() -> Result<Binaries> {
-    std::env::var_os("QUELEA_BUILT").map_or_else(build, |dir| Ok(Binaries { dir: dir.into() }))
+    static MADE: OnceLock<PathBuf> = OnceLock::new();
+    let given = std::env::var_os("QUELEA_BUILT").map(PathBuf::from);
+    Ok(Binaries { dir: once(&MADE, || given.map_or_else(|| Ok(build()?.dir), Ok))? })
+}
+
+/// The directory of [`build_release`], with the helper of QEMU's machines added. In one build with
+/// the others, it would enable further features of their dependencies.
+pub(crate) fn build_release_with_guest() -> Result<PathBuf> {
+    static MADE: OnceLock<PathBuf> = OnceLock::new();
+    once(&MADE, || {
+        let dir = build_release()?.dir;
+        let mut build = build_packages(Platform::HOST, "release", &["quelea-guest"])?;
+        let guest = executables(build.arg("--quiet"))?.pop().context("cargo built no helper")?;
+        // The target may be a hard link into cargo's cache.
+        let stripped = dir.join("quelea-guest.stripped");
+        check(Command::new("strip").arg("-o").arg(&stripped).arg(guest))?;
+        std::fs::rename(stripped, dir.join("quelea-guest"))?;
+        Ok(dir)
+    })
 }
 
 /// Builds larger binaries in a tenth of the time, or uses those in `$QUELEA_BUILT`.
@@ -249,6 +273,10 @@ pub(crate) fn enforces_lints() -> bool {
 /// compiler pass instead of two.
 pub(crate) fn test_wrapper() -> &'static str {
     if enforces_lints() { "clippy-driver" } else { "" }
+}
+
+pub(crate) fn has_built_tests() -> bool {
+    TESTS.get().is_some()
 }
 
 /// Builds all tests, once in a run, and prints the warnings.

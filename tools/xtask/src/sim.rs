@@ -21,13 +21,10 @@ const SHORT: [(&str, &str); 6] = [
 ];
 
 /// The sets of the full tier whose seeds are fixed.
-const FIXED: [(&str, &str); 7] = [
+const FIXED: [(&str, &str); 5] = [
     ("self-test", "--self-test"),
     ("regressions", "--regressions"),
-    ("volumes", "--volumes --start 5000 --seeds 60"),
     ("replicated", "--replicated --start 5000 --seeds 60"),
-    // Ninety seconds of dense faults, where most bugs were found.
-    ("dense", "--start 5000 --seeds 200"),
     // Equal seeds give equal traces.
     ("twice", "--start 700 --seeds 10 --twice"),
     // Larger flocks, with enough faults that every kind is required to occur.
@@ -38,13 +35,13 @@ const FIXED: [(&str, &str); 7] = [
 const LONG: &str = "--seeds 204 --seconds 3600 --pace 5";
 
 /// The sets whose seeds differ from day to day.
-const NEW: [(&str, &str); 6] = [
+const NEW: [(&str, &str); 5] = [
     ("new-translated", "--translated --seeds 500"),
     ("new-releases", "--releases --seeds 2000"),
     ("new-lasting", "--lasting --seeds 1000"),
+    // Ninety seconds of dense faults, where most bugs were found.
     ("new-dense", "--seeds 1000"),
     ("new-volumes", "--volumes --seeds 500"),
-    ("new-long", LONG),
 ];
 
 /// The minimum size of the long set.
@@ -74,8 +71,8 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
     for (name, set) in FIXED {
         run.check(name, || run_set(run::simulator(), set).map(drop))?;
     }
-    run.check("long", long_set)?;
     let start = first_new_seed()?;
+    run.check("new-long", || long_set(start))?;
     NEW.iter().try_for_each(|(name, set)| {
         run.check(name, || run_set(run::simulator(), &format!("--start {start} {set}")).map(drop))
     })
@@ -89,8 +86,8 @@ pub(crate) fn first_new_seed() -> Result<u64> {
     Ok((commit + UNIX_EPOCH.elapsed()?.as_secs() / 86_400) * 1000)
 }
 
-fn long_set() -> Result<()> {
-    let line = run_set(run::simulator(), &format!("--start 5000 {LONG}"))?;
+fn long_set(start: u64) -> Result<()> {
+    let line = run_set(run::simulator(), &format!("--start {start} {LONG}"))?;
     let summary =
         serde_json::from_str(&line).with_context(|| format!("sim printed no summary: {line:?}"))?;
     let mut log = String::new();

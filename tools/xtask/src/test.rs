@@ -9,7 +9,7 @@ pub(crate) mod unit;
 use std::env;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
@@ -23,6 +23,10 @@ use crate::{
 
 /// A run builds everything once, and what makes the next build quicker slows this one.
 const INCREMENTAL: &str = "CARGO_INCREMENTAL";
+/// A check that passes sooner is not printed. There are thousands.
+const QUICK: Duration = Duration::from_secs(1);
+/// The checks that the status of the full tier lists.
+const SLOWEST: usize = 15;
 
 /// Options of `cargo xtask test`.
 #[derive(Args)]
@@ -113,35 +117,38 @@ impl Run<'_> {
     /// Whether `--only` selects a check, or, without that flag, whether it has yet to pass.
     pub(crate) fn wants(&self, name: &str) -> bool {
         match self.only {
-            [] => !self.journal.earlier.contains(&self.arguments(name)),
+            [] => !self.journal.earlier.contains_key(&self.arguments(name)),
             only => only.iter().any(|part| name.contains(part)),
         }
     }
 
     /// Notes a check's result. It fails only if the note cannot be written.
-    pub(crate) fn record(&mut self, name: &str, result: Result<()>) -> Result<()> {
-        if let Err(error) = &result {
-            println!("FAIL {name}\n{error:#}\n");
+    pub(crate) fn record(&mut self, name: &str, result: Result<()>, took: Duration) -> Result<()> {
+        match &result {
+            Ok(()) if took < QUICK => {}
+            Ok(()) => println!("ok   {name} ({:.0} s)", took.as_secs_f64()),
+            Err(error) => println!("FAIL {name} ({:.0} s)\n{error:#}\n", took.as_secs_f64()),
         }
-        self.journal.record(self.arguments(name), result.is_ok())
+        self.journal.record(self.arguments(name), result.is_ok().then_some(took))
     }
 
     /// Runs a check if it is wanted.
     pub(crate) fn check(&mut self, name: &str, check: impl FnOnce() -> Result<()>) -> Result<()> {
-        if self.wants(name) { self.record(name, check()) } else { Ok(()) }
+        let start = Instant::now();
+        if self.wants(name) { self.record(name, check(), start.elapsed()) } else { Ok(()) }
     }
 
     /// Returns the stage's word in the summary.
     fn whole(mut self, stage: &Stage) -> Result<&'static str> {
-        if self.only.is_empty() && self.journal.earlier.contains(stage.name) {
+        if self.only.is_empty() && self.journal.earlier.contains_key(stage.name) {
             return Ok("passed earlier");
         }
         println!("\n==== {}: {}", stage.name, stage.what);
-        let failures = self.journal.failed.len();
+        let (failures, start) = (self.journal.failed.len(), Instant::now());
         let result = (stage.run)(&mut self).inspect_err(|error| println!("{error:#}"));
         let is_complete = self.only.is_empty() && self.journal.failed.len() == failures;
         if result.is_err() || is_complete {
-            self.journal.record(stage.name.into(), result.is_ok())?;
+            self.journal.record(stage.name.into(), result.is_ok().then(|| start.elapsed()))?;
         }
         Ok(if self.journal.failed.len() == failures { "passed" } else { "FAILED" })
     }
@@ -219,12 +226,16 @@ fn resume(forget: bool) -> Result<Journal> {
     println!("passed at this commit, as listed in {}:", file.display());
     let journal = Journal::open(file);
     for Stage { name, .. } in STAGES {
-        let is_part = |check: &&String| check.split(' ').next() == Some(name);
-        match journal.earlier.iter().filter(is_part).count() {
-            _ if journal.earlier.contains(*name) => println!("  {name:9} all"),
-            0 => println!("  {name:9} nothing"),
-            count => println!("  {name:9} {count} of its checks"),
-        }
+        let (count, took) = journal.stage(name);
+        let passed = match count {
+            _ if journal.earlier.contains_key(*name) => "all".into(),
+            0 => "nothing".into(),
+            count => format!("{count} of its checks"),
+        };
+        println!("  {name:9} {:7.1} minutes  {passed}", took.as_secs_f64() / 60.0);
+    }
+    for (check, took) in journal.slowest().into_iter().take(SLOWEST) {
+        println!("  {:17.1} minutes  {check}", took.as_secs_f64() / 60.0);
     }
     Ok(journal)
 }

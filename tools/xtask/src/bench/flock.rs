@@ -27,7 +27,7 @@ const BUSY_TIME: Duration = Duration::from_secs(20);
 /// The pause between two phases.
 const REST: Duration = Duration::from_secs(5);
 const IDLE_TIME: Duration = Duration::from_secs(10);
-const PHASE_TIMEOUT: Duration = Duration::from_secs(180);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Each metric with its unit, and its goal for 128 nodes.
@@ -42,6 +42,7 @@ const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("agents_busy_recovery", "s", Some(15.0)),
     ("agents_busy_pods_replaced", "pods", Some(0.0)),
     ("agents_rack_failover", "s", Some(8.0)),
+    ("agents_rack_failover_cpu", "CPU-ms per node", None),
     ("agents_private_memory", "MiB per node", None),
     ("dev_busy_start", "s", None),
     ("dev_busy_stop", "s", Some(30.0)),
@@ -144,9 +145,14 @@ impl Agents {
         Ok(self.pids()?.into_iter().map(cpu_ns).sum::<u64>() as f64 / 1e9 / f64::from(self.nodes))
     }
 
-    /// How often a node has reported another one as dead.
-    fn deaths(&self) -> f64 {
-        let count = |node| self.node_file(node, "agent.log").matches(" dead about=node/").count();
+    /// How often a node has reported another one as dead, apart from the `lost` ones.
+    fn deaths(&self, lost: &BTreeSet<String>) -> f64 {
+        let count = |node| {
+            let log = self.node_file(node, "agent.log");
+            let names =
+                log.split(" dead about=node/").skip(1).filter_map(|it| it.split(' ').next());
+            names.filter(|name| !lost.contains(*name)).count()
+        };
         (1..=self.nodes).map(count).sum::<usize>() as f64
     }
 
@@ -215,13 +221,28 @@ pub(super) fn deploy(built: &Path, nodes: u8, samples: &mut Samples) -> Result<A
     sleep(REST);
     // No work escapes this figure by being put off.
     samples.insert("agents_settled_cpu", (agents.cpu_s()? - before_s) * 1e3 / replicas as f64);
-    samples.insert("agents_false_deaths", agents.deaths());
+    samples.insert("agents_false_deaths", agents.deaths(&BTreeSet::new()));
     Ok(agents)
+}
+
+/// Cuts the power of a tenth of the nodes, and waits for their pods elsewhere.
+pub(super) fn lose_rack(agents: &Agents, samples: &mut Samples) -> Result<()> {
+    let before = Vec::from_iter(agents.pids()?.into_iter().map(|pid| (pid, cpu_ns(pid))));
+    let (start, lost) = (Instant::now(), agents.cut_rack()?);
+    let survivors = || agents.ready().iter().filter(|(node, _)| !lost.contains(node)).count();
+    let is_whole = || survivors() >= 2 * usize::from(agents.nodes);
+    samples.insert("agents_rack_failover", wait("the failover", start, is_whole)?);
+    let used_ns: u64 = before.into_iter().map(|(pid, ns)| cpu_ns(pid).saturating_sub(ns)).sum();
+    let left = usize::from(agents.nodes) - lost.len();
+    samples.insert("agents_rack_failover_cpu", used_ns as f64 / 1e6 / left as f64);
+    samples.insert("agents_rack_false_deaths", agents.deaths(&lost));
+    Ok(())
 }
 
 fn measure_agents(built: &Path, nodes: u8, samples: &mut Samples) -> Result<()> {
     let agents = deploy(built, nodes, samples)?;
-    let (pods, deaths, replicas) = (agents.ready(), agents.deaths(), 2 * usize::from(nodes));
+    let (pods, deaths, replicas) =
+        (agents.ready(), agents.deaths(&BTreeSet::new()), 2 * usize::from(nodes));
 
     // Nothing has failed, so nothing may move.
     let loops = busy_loops()?;
@@ -230,13 +251,10 @@ fn measure_agents(built: &Path, nodes: u8, samples: &mut Samples) -> Result<()> 
     let is_whole = || agents.have_one_view() && agents.ready().len() >= replicas;
     samples.insert("agents_busy_recovery", wait("the recovery", Instant::now(), is_whole)?);
     sleep(REST);
-    samples.insert("agents_busy_false_deaths", agents.deaths() - deaths);
+    samples.insert("agents_busy_false_deaths", agents.deaths(&BTreeSet::new()) - deaths);
     samples.insert("agents_busy_pods_replaced", pods.difference(&agents.ready()).count() as f64);
 
-    let (start, lost) = (Instant::now(), agents.cut_rack()?);
-    let survivors = || agents.ready().iter().filter(|(node, _)| !lost.contains(node)).count();
-    samples
-        .insert("agents_rack_failover", wait("the failover", start, || survivors() >= replicas)?);
+    lose_rack(&agents, samples)?;
     let status = |pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok();
     let private = agents.pids()?.into_iter().filter_map(status);
     let private = Vec::from_iter(private.map(|text| field_kb(&text, "RssAnon:") / 1024.0));

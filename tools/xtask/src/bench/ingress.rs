@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use testkit::Flock;
 
+pub(super) use self::cost::cpu_us_per_request;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 

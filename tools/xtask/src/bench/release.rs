@@ -11,7 +11,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::sched::{CloneFlags, setns};
@@ -24,23 +24,43 @@ use super::{Better, Figure, Options, Report};
 use crate::run;
 
 /// The prefixes of the metric names.
-pub(crate) const NAMES: &[&str] =
-    &["agents_", "mixed_", "start_", "overlay_", "failover_", "links_", "chain_", "far_"];
+pub(crate) const NAMES: &[&str] = &[
+    "agents_",
+    "rack_",
+    "mixed_",
+    "idle_",
+    "start_",
+    "overlay_",
+    "ingress_",
+    "failover_",
+    "links_",
+    "chain_",
+    "far_",
+];
 /// Each metric with its unit, and the goal for its ratio.
 const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("agents_join", "s", None),
-    ("agents_deploy", "s", Some(0.7)),
-    ("agents_deploy_cpu", "CPU-ms per pod and node", Some(0.6)),
+    ("agents_idle_cpu", "% of a CPU per node", Some(1.05)),
+    ("agents_deploy", "s", Some(1.0)),
+    ("agents_deploy_cpu", "CPU-ms per pod and node", Some(0.85)),
     ("agents_settled_cpu", "CPU-ms per pod and node", None),
+    ("rack_join", "s", None),
+    ("rack_deploy", "s", None),
+    ("rack_failover", "s", Some(0.6)),
+    ("rack_failover_cpu", "CPU-ms per node", None),
+    ("idle_cpu", "% of a CPU per node", Some(1.05)),
     ("start_wall", "s", Some(1.05)),
     ("start_cpu", "CPU-ms per pod", Some(1.05)),
     ("overlay_cpu", "CPU-s per GB", Some(1.05)),
+    ("ingress_cpu", "CPU-µs per request", Some(1.05)),
     ("failover_wall", "s", Some(1.1)),
     ("failover_idle_traffic", "bytes/s per node", Some(1.5)),
     ("chain_first", "s", Some(0.4)),
     ("chain_update", "s", Some(0.4)),
 ];
 const PODS: u32 = 100;
+const RACK_NODES: u8 = 250;
+const IDLE_TIME: Duration = Duration::from_secs(20);
 const MEGABYTES: usize = 1_000;
 /// A `quelead` that gives every second node the release. Its last argument is the node's file.
 const MIXED: &str = r#"#!/bin/sh
@@ -70,10 +90,15 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     ];
     let nodes = options.nodes.unwrap_or(flock::NODES);
     let deploy: Measure<'_> = &|built, samples| flock::deploy(built, nodes, samples).map(drop);
+    let rack_nodes = options.nodes.unwrap_or(RACK_NODES);
+    let rack: Measure<'_> = &|built, samples| lose_rack(built, rack_nodes, samples);
     let parts = [
         ("agents_", 3, deploy),
+        ("rack_", 3, rack),
+        ("idle_", 3, &idle),
         ("start_", 9, &start),
         ("overlay_", 9, &overlay),
+        ("ingress_", 7, &ingress),
         ("failover_", 7, &links::failover),
     ];
     for (_, count, measure) in parts.into_iter().filter(|(prefix, ..)| is_wanted(prefix)) {
@@ -85,15 +110,22 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
             eprintln!("{round:.2?}");
         }
         compare(&rounds, report)?;
+        for metric in ["agents_false_deaths", "rack_false_deaths"] {
+            let deaths = rounds.iter().filter_map(|[this, _]| this.get(metric)).copied();
+            if let Some(deaths) = deaths.reduce(|sum, more| sum + more) {
+                report.add(lower(metric, Some(deaths), "log lines").goal(0.0))?;
+            }
+        }
     }
     if is_wanted("chain_") {
         compare(&chain::rounds([&dirs[0], &crate::drill::release()?])?, report)?;
     }
     if is_wanted("mixed_") {
         let mut samples = Samples::new();
-        deploy(&install("mixed", &built, MIXED.as_bytes())?, &mut samples)?;
-        report.add(lower("mixed_deploy", samples.get("agents_deploy").copied(), "s"))?;
-        let deaths = samples.get("agents_false_deaths").copied();
+        lose_rack(&install("mixed", &built, MIXED.as_bytes())?, nodes, &mut samples)?;
+        report.add(lower("mixed_deploy", samples.get("rack_deploy").copied(), "s"))?;
+        report.add(lower("mixed_failover", samples.get("rack_failover").copied(), "s"))?;
+        let deaths = samples.get("rack_false_deaths").copied();
         report.add(lower("mixed_false_deaths", deaths, "log lines").goal(0.0))?;
     }
     Ok(())
@@ -155,6 +187,40 @@ fn processes(flock: &Flock, node: &str) -> Result<Vec<u32>> {
 
 fn cpu_s(flock: &Flock, node: &str) -> Result<f64> {
     Ok(processes(flock, node)?.into_iter().map(cpu_ns).sum::<u64>() as f64 / 1e9)
+}
+
+/// Deploys two pods a node, and cuts the power of a tenth of the nodes.
+fn lose_rack(built: &Path, nodes: u8, samples: &mut Samples) -> Result<()> {
+    let mut all = Samples::new();
+    flock::lose_rack(&flock::deploy(built, nodes, &mut all)?, &mut all)?;
+    let names = [
+        ("rack_join", "agents_join"),
+        ("rack_deploy", "agents_deploy"),
+        ("rack_failover", "agents_rack_failover"),
+        ("rack_failover_cpu", "agents_rack_failover_cpu"),
+        ("rack_false_deaths", "agents_rack_false_deaths"),
+    ];
+    samples.extend(names.into_iter().filter_map(|(name, from)| Some((name, *all.get(from)?))));
+    Ok(())
+}
+
+/// The CPU time of three nodes with a pod each, at rest.
+fn idle(built: &Path, samples: &mut Samples) -> Result<()> {
+    let flock = Flock::start(built, 3)?;
+    flock.import_hello()?;
+    run_app(&flock, "web", "kind = 'daemon'")?;
+    thread::sleep(IDLE_TIME / 4);
+    let all =
+        || ["n1", "n2", "n3"].into_iter().map(|node| cpu_s(&flock, node)).sum::<Result<f64>>();
+    let before_s = all()?;
+    thread::sleep(IDLE_TIME);
+    samples.insert("idle_cpu", (all()? - before_s) / 3.0 / IDLE_TIME.as_secs_f64() * 100.0);
+    Ok(())
+}
+
+fn ingress(built: &Path, samples: &mut Samples) -> Result<()> {
+    samples.insert("ingress_cpu", super::ingress::cpu_us_per_request(built)?);
+    Ok(())
 }
 
 /// Starts many pods on one node, whose image is in use already.

@@ -21,7 +21,7 @@ pub(super) fn programs(profile: &str) -> Result<PathBuf> {
     run::install(PACKAGES)?;
     let dir = run::build_for(Platform::LinuxArm64, profile)?.dir;
     let builds: [(&str, &[&str]); 2] = [
-        ("build", &["-p", "qemu-tests", "--bin", "quelea-guest"]),
+        ("build", &["-p", "quelea-guest"]),
         ("test", &["-p", "containers", "--test", "it", "--no-run"]),
     ];
     for (subcommand, args) in builds {

@@ -14,11 +14,10 @@ use super::{Run, Tier};
 use crate::run::Suite;
 use crate::{deps, packages, run};
 
-/// Most tests wait: for a node to be missed, a pod to end, a disk to be measured.
-const THREADS: usize = 4;
+/// Tests with real nodes mostly wait: for a node to be missed, a pod to end, a disk to be measured.
+const THREADS: usize = 5;
+const WITH_NODES: &str = "quelea/flock/";
 const TIMEOUT: &str = "360s";
-/// A test that passes is printed if it takes this long.
-const SLOW: Duration = Duration::from_secs(5);
 /// It measures a node under all the load that it can take, so other tests would disturb it.
 const ALONE: &str = "callers_and_silent_connections";
 
@@ -48,7 +47,7 @@ impl Test {
     /// Whether it starts real nodes or machines, compares with other container runtimes, or is a
     /// long measurement.
     pub(crate) fn is_slow(&self) -> bool {
-        let starts = ["quelea/flock/", "quelead/it/compat::", "images/it/"];
+        let starts = [WITH_NODES, "quelead/it/compat::", "images/it/"];
         self.is_ignored || starts.iter().any(|start| self.id().starts_with(start))
     }
 
@@ -122,13 +121,13 @@ pub(super) fn stage(run: &mut Run) -> Result<()> {
         println!("{} of {count} tests are left to --full", count - tests.len());
     }
     tests.retain(|test| run.wants(&test.id()));
-    run_all(tests, Mode::Tier(run.tier), |id, result| run.record(id, result))
+    run_all(tests, Mode::Tier(run.tier), |id, result, took| run.record(id, result, took))
 }
 
 /// Runs tests for `cargo xtask check`.
 pub(crate) fn check(tests: Vec<Test>) -> Result<()> {
     let (count, mut failed) = (tests.len(), Vec::new());
-    run_all(tests, Mode::Check, |id, result| {
+    run_all(tests, Mode::Check, |id, result, _| {
         if let Err(error) = result {
             println!("FAIL {id}\n{error:#}\n");
             failed.push(id.to_owned());
@@ -140,30 +139,49 @@ pub(crate) fn check(tests: Vec<Test>) -> Result<()> {
     Ok(())
 }
 
+type Record<'a> = dyn FnMut(&str, Result<()>, Duration) -> Result<()> + 'a;
+
 fn run_all(
     tests: Vec<Test>,
     mode: Mode,
-    mut record: impl FnMut(&str, Result<()>) -> Result<()>,
+    mut record: impl FnMut(&str, Result<()>, Duration) -> Result<()>,
 ) -> Result<()> {
     // Ignored tests are long measurements.
     let (alone, together): (Vec<_>, Vec<_>) =
         tests.into_iter().partition(|test| test.is_ignored || test.name.contains(ALONE));
-    run_on_threads(&together, THREADS, mode, &mut record)?;
-    run_on_threads(&alone, 1, mode, &mut record)
+    let (waiting, computing): (Vec<_>, Vec<_>) =
+        together.into_iter().partition(|test| test.id().starts_with(WITH_NODES));
+    let [alone, waiting, computing] = [alone, waiting, computing].map(Queue::new);
+    // One thread uses the processor time that the others leave.
+    let mut threads = vec![vec![&waiting, &computing]; THREADS - 1];
+    threads.push(vec![&computing, &waiting]);
+    run_on_threads(&threads, mode, &mut record)?;
+    run_on_threads(&[vec![&alone]], mode, &mut record)
 }
 
-fn run_on_threads(
-    tests: &[Test],
-    threads: usize,
-    mode: Mode,
-    record: &mut impl FnMut(&str, Result<()>) -> Result<()>,
-) -> Result<()> {
-    let (next, (sender, results)) = (&AtomicUsize::new(0), mpsc::channel());
+struct Queue {
+    tests: Vec<Test>,
+    next: AtomicUsize,
+}
+
+impl Queue {
+    fn new(tests: Vec<Test>) -> Self {
+        Self { tests, next: AtomicUsize::new(0) }
+    }
+
+    fn take(&self) -> Option<&Test> {
+        self.tests.get(self.next.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+/// Each thread empties its queues in turn.
+fn run_on_threads(threads: &[Vec<&Queue>], mode: Mode, record: &mut Record<'_>) -> Result<()> {
+    let (sender, results) = mpsc::channel();
     thread::scope(|scope| {
-        for (n, sender) in vec![sender; threads].into_iter().enumerate() {
+        for (n, (queues, sender)) in threads.iter().zip(vec![sender; threads.len()]).enumerate() {
             let log = std::env::temp_dir().join(format!("xtask-{}-{n}.log", std::process::id()));
             scope.spawn(move || {
-                while let Some(test) = tests.get(next.fetch_add(1, Ordering::Relaxed)) {
+                while let Some(test) = queues.iter().find_map(|queue| queue.take()) {
                     let start = Instant::now();
                     if sender.send((test.id(), test.run(mode, &log), start.elapsed())).is_err() {
                         break;
@@ -171,11 +189,6 @@ fn run_on_threads(
                 }
             });
         }
-        results.into_iter().try_for_each(|(id, result, took)| {
-            if result.is_ok() && took >= SLOW {
-                println!("ok   {id} ({:.0} s)", took.as_secs_f64());
-            }
-            record(&id, result)
-        })
+        results.into_iter().try_for_each(|(id, result, took)| record(&id, result, took))
     })
 }

@@ -46,6 +46,15 @@ fn cpu_s(proxy: &Proxy) -> Result<f64> {
     Ok(super::super::idle::cpu_ns(proxy.pid.parse()?) as f64 / 1e9)
 }
 
+/// The ingress by itself, with HTTP/1.1.
+pub(in crate::bench) fn cpu_us_per_request(built: &Path) -> Result<f64> {
+    run::install(&[("h2load", "nghttp2-client"), ("openssl", "openssl"), ("curl", "curl")])?;
+    let (flock, proxy) = proxies::ours(built)?;
+    let before_s = cpu_s(&proxy)?;
+    load(&flock, &proxy, REQUESTS, &format!("--h1 -c {CLIENTS}"))?;
+    Ok((cpu_s(&proxy)? - before_s) * 1e6 / f64::from(REQUESTS))
+}
+
 pub(super) fn compare(built: &Path, rounds: usize, report: &mut Report) -> Result<()> {
     let (flock, ours) = proxies::ours(built)?;
     set_source_ports(&flock, false)?;

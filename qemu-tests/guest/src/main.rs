@@ -13,13 +13,10 @@
 //! - `pages`: keeps changing large files on `/data`.
 //! - `commit ADDRESS`, `judge`: writers on `/data`, and the record of what they have acknowledged.
 
-#[path = "../guest/bad_sector.rs"]
 mod bad_sector;
-#[path = "../guest/commits.rs"]
 mod commits;
-#[path = "../guest/pages.rs"]
 mod pages;
-#[path = "../wire.rs"]
+#[path = "../../src/wire.rs"]
 #[allow(dead_code, unreachable_pub)]
 mod wire;
 
