@@ -96,10 +96,16 @@ pub(crate) struct Cluster {
     driver: Driver,
     pub(crate) keys: identity::rotation::Ring,
     rng: StdRng,
-    join: Join,
-    /// This node's record as last published.
-    published: Option<NodeRecord>,
+    own: Membership,
     waiters: Waiters,
+}
+
+/// This node as a member of the flock.
+#[derive(Default)]
+struct Membership {
+    join: Join,
+    /// Its record as last published.
+    published: Option<NodeRecord>,
 }
 
 #[derive(Default)]
@@ -151,8 +157,7 @@ impl Cluster {
             driver,
             keys,
             rng,
-            join: Join::default(),
-            published: None,
+            own: Membership::default(),
             waiters: Waiters::default(),
         })
     }
@@ -169,16 +174,16 @@ impl Cluster {
     pub(super) fn begin_join(&mut self) {
         let joined = self.config.is_first() || is_last_node(self.name(), self.gossip());
         let wait_us = if joined { 0 } else { JOIN_TIMEOUT_US };
-        self.join = Join { joined, deadline_us: Some(self.clock.now_us() + wait_us) };
+        self.own.join = Join { joined, deadline_us: Some(self.clock.now_us() + wait_us) };
     }
 
     /// True once, when the wait for the seeds is over.
     pub(super) fn join_timed_out(&mut self, now_us: u64) -> bool {
-        self.join.deadline_us.take_if(|at| *at <= now_us).is_some()
+        self.own.join.deadline_us.take_if(|at| *at <= now_us).is_some()
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.sched.next_deadline().into_iter().chain(self.join.deadline_us).min()
+        self.sched.next_deadline().into_iter().chain(self.own.join.deadline_us).min()
     }
 
     pub(super) fn gossip_deadline(&self) -> Option<u64> {
@@ -280,12 +285,14 @@ impl Cluster {
 
     pub(super) fn handle_event(&mut self, event: &gossip::Event) {
         match event {
-            gossip::Event::Joined { .. } => self.join = Join { joined: true, deadline_us: None },
+            gossip::Event::Joined { .. } => {
+                self.own.join = Join { joined: true, deadline_us: None }
+            }
             // A peer contacted this node first; its map arrives with the next sync.
-            gossip::Event::Member(member) if member.state.is_live() && !self.join.joined => {
+            gossip::Event::Member(member) if member.state.is_live() && !self.own.join.joined => {
                 let soon_us = self.clock.now_us() + SYNC_US;
-                let deadline_us = self.join.deadline_us.map(|at| at.min(soon_us));
-                self.join = Join { joined: true, deadline_us };
+                let deadline_us = self.own.join.deadline_us.map(|at| at.min(soon_us));
+                self.own.join = Join { joined: true, deadline_us };
             }
             gossip::Event::Durable { key, .. } => {
                 for waiter in self.waiters.syncs.remove(key).unwrap_or_default() {
@@ -424,11 +431,11 @@ impl Cluster {
     }
 
     pub(super) fn publish(&mut self, record: NodeRecord, out: &mut Outbox) {
-        if self.published.as_ref() != Some(&record) {
+        if self.own.published.as_ref() != Some(&record) {
             if self.published_labels() != Some(&record.labels) {
                 self.triggers.node_settings.fire();
             }
-            self.published = Some(record.clone());
+            self.own.published = Some(record.clone());
             self.step_sched(sched::Input::SelfRecord(record), out);
         }
     }
@@ -493,16 +500,16 @@ impl Cluster {
     }
 
     pub(crate) fn has_joined(&self) -> bool {
-        self.join.joined
+        self.own.join.joined
     }
 
     pub(crate) fn is_waiting_for_seeds(&self) -> bool {
-        self.join.deadline_us.is_some()
+        self.own.join.deadline_us.is_some()
     }
 
     /// This node's labels as the flock knows them, including the built-in ones.
     pub(super) fn published_labels(&self) -> Option<&BTreeMap<String, String>> {
-        self.published.as_ref().map(|record| &record.labels)
+        self.own.published.as_ref().map(|record| &record.labels)
     }
 
     pub(crate) fn is_live(&self, node: &str) -> bool {

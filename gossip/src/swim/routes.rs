@@ -67,7 +67,7 @@ struct Challenge {
 
 /// An address that has answered.
 #[derive(Debug, Clone, Copy)]
-struct Verified {
+struct VerifiedRoute {
     addr: SocketAddr,
     rank: Rank,
     /// This node's address, as the member sees it.
@@ -112,7 +112,7 @@ impl Addresses {
 #[derive(Debug, Default)]
 struct Peer {
     addresses: Addresses,
-    verified: Option<Verified>,
+    verified: Option<VerifiedRoute>,
     pending: Vec<Challenge>,
     /// Rounds since the route has last answered.
     misses: u8,
@@ -179,7 +179,7 @@ impl Swim {
 
     /// The route to a member, if a challenge has shown one.
     pub(crate) fn route(&self, nid: Nid) -> Option<Route> {
-        let Verified { addr, rank, seen } = self.routes.peers.get(&nid)?.verified?;
+        let VerifiedRoute { addr, rank, seen } = self.routes.peers.get(&nid)?.verified?;
         let is_behind_nat = self.own_rank(seen) >= Rank::Translated;
         Some(Route { addr, is_translated: rank >= Rank::Translated, is_behind_nat })
     }
@@ -412,7 +412,7 @@ impl Swim {
             rank => rank,
         };
         let old = peer.verified;
-        let keeps = |old: Verified| {
+        let keeps = |old: VerifiedRoute| {
             // A router's new mapping replaces its last one.
             let is_better = rank < old.rank || (rank, old.rank) == (Rank::Observed, Rank::Observed);
             old.addr != to && !is_better && peer.misses < MISSES_MAX
@@ -424,7 +424,7 @@ impl Swim {
             (entry.member.rtt_us, entry.needs_relay, peer.search) = (0, false, (0, 0));
         }
         probe::measure(entry, ctx.now_us.saturating_sub(sent_us));
-        (peer.verified, peer.misses) = (Some(Verified { addr: to, rank, seen }), 0);
+        (peer.verified, peer.misses) = (Some(VerifiedRoute { addr: to, rank, seen }), 0);
         if let Some(retry_us) = peer.due_us.take() {
             self.timers.cancel(retry_us, Timer::Route(nid));
         }
