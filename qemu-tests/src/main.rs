@@ -155,10 +155,14 @@ fn run() -> Result<bool> {
     for s in chosen {
         let start = Instant::now();
         let outcome = (s.run)(&env, s.name).and_then(|it| within_budgets(it, &args.options));
-        let took = start.elapsed().as_secs_f64();
+        let (took, baseline) = (start.elapsed().as_secs_f64(), pace::take_baseline());
         let word = match outcome {
-            Ok(Outcome::Passed(figures)) => {
+            Ok(Outcome::Passed(mut figures)) => {
                 print(&format!("ok   {} ({took:.1} s)", s.name));
+                let baseline = baseline.filter(|_| figures.iter().any(|it| it.unit == "s"));
+                figures.extend(baseline.map(|it| {
+                    Figure::lower("qemu_baseline", "kernel_boot_s", it.as_secs_f64(), "s", None)
+                }));
                 figures.iter().for_each(|figure| println!("{}", figure.line()));
                 passed += 1;
                 "passed"

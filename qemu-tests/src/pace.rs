@@ -1,7 +1,7 @@
 //! Scales deadlines, which are written for an idle machine, to the host's speed and load.
 
 use std::{
-    sync::atomic::{AtomicU32, Ordering},
+    sync::atomic::{AtomicU32, AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
@@ -11,6 +11,8 @@ pub const STRETCH_MAX: f64 = 8.0;
 const FIRST_LINE: Duration = Duration::from_millis(3000);
 
 static STRETCH: AtomicU32 = AtomicU32::new(100);
+/// See [`take_baseline`]; 0 without one.
+static BASELINE_MS: AtomicU64 = AtomicU64::new(0);
 
 /// Measures the CPU share of a busy loop and raises the factor to match.
 pub fn probe() {
@@ -28,6 +30,15 @@ pub fn probe() {
 /// Raises the factor to match the time that a boot took.
 pub fn booted(first_line: Duration) {
     raise(first_line.as_secs_f64() / FIRST_LINE.as_secs_f64());
+    let ms = u64::try_from(first_line.as_millis()).unwrap_or(u64::MAX);
+    // An earlier one stays.
+    let _ = BASELINE_MS.compare_exchange(0, ms, Ordering::Relaxed, Ordering::Relaxed);
+}
+
+/// The time of firmware and kernel, before any code of Quelea, in the first boot since the last
+/// call. Other times of emulated machines mean little without it.
+pub fn take_baseline() -> Option<Duration> {
+    Some(Duration::from_millis(BASELINE_MS.swap(0, Ordering::Relaxed))).filter(|it| !it.is_zero())
 }
 
 /// Raises the factor to at least this.

@@ -86,7 +86,7 @@ pub const ALL: &[Scenario] = &[
         boot::wrong_clock,
         "a clock in 1999 is set to the day the kernel was built",
     ),
-    smoke("mesh_forms_3", flock::mesh_forms_3, "three machines, one view, from power on"),
+    full("mesh_forms_3", flock::mesh_forms_3, "three machines, one view, from power on"),
     benchmark("mesh_forms_5", flock::mesh_forms_5, "five machines, one view, from power on"),
     full(
         "partition_minority_heals",
