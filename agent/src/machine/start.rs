@@ -137,7 +137,7 @@ fn switch(staging: &Path, link: &AgentEnd) -> anyhow::Result<bool> {
             Some(ToAgent::Phase { .. }) => {}
             None => {
                 link.send(&ToInit::Alive)?;
-                std::thread::sleep(Duration::from_millis(ALIVE_EVERY_MS / 4));
+                std::thread::sleep(Duration::from_millis(ALIVE_EVERY_MS / 8));
             }
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use events::{Condition, ConditionReason, Event};
-use initd::init::link::{AgentEnd, ToAgent, ToInit};
+use initd::init::link::{ALIVE_EVERY_MS, AgentEnd, ToAgent, ToInit};
 use initd::init::systemd::Service;
 use mio::Interest;
 use mio::unix::SourceFd;
@@ -23,7 +23,7 @@ use super::outbox::Effect;
 use super::{Cluster, LocalPods, Outbox};
 use crate::event_loop::{Exit, INIT};
 
-/// The interval of the heartbeat to PID 1 and of the periodic checks.
+/// The interval of the periodic checks, and of the heartbeat to systemd.
 const HEARTBEAT_US: u64 = 1_000_000;
 /// A heartbeat waits this long for a wake-up by gossip, which saves one of its own.
 const HEARTBEAT_SLACK_US: u64 = 300_000;
@@ -70,9 +70,18 @@ struct Supervisor {
     waiters: Vec<oneshot::Sender<String>>,
     /// The boot phase that PID 1 reported last.
     phase: String,
+    /// The next heartbeat to PID 1.
+    alive_due_us: u64,
 }
 
 impl Supervisor {
+    fn send_alive(&mut self, now_us: u64) {
+        if now_us >= self.alive_due_us {
+            self.alive_due_us = now_us - now_us % HEARTBEAT_US + ALIVE_EVERY_MS * 1000;
+            self.send(&ToInit::Alive);
+        }
+    }
+
     fn send(&mut self, message: &ToInit) {
         let Some(link) = &self.link else { return };
         match link.send(message) {
@@ -140,7 +149,13 @@ impl Machine {
         };
         Self {
             shutdown: Shutdown::default(),
-            supervisor: Supervisor { link, service, waiters: Vec::new(), phase: String::new() },
+            supervisor: Supervisor {
+                link,
+                service,
+                waiters: Vec::new(),
+                phase: String::new(),
+                alive_due_us: 0,
+            },
             facts: Facts {
                 kernel: host::kernel(),
                 image: image.unwrap_or_default().to_owned(),
@@ -259,7 +274,7 @@ impl Machine {
         out: &mut Outbox,
     ) {
         self.heartbeat_us = (now_us / HEARTBEAT_US + 1) * HEARTBEAT_US;
-        self.supervisor.send(&ToInit::Alive);
+        self.supervisor.send_alive(now_us);
         self.notify_status(cluster, pods);
         self.read_systemd(cluster, pods, out);
         if now_us >= self.name_conflict_until_us {

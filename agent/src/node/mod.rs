@@ -100,6 +100,9 @@ pub(crate) use self::volumes::{list_pools, lost_volumes};
 pub use crate::event_loop::Exit;
 use crate::event_loop::{GOSSIP, Handler};
 
+/// An idle node checks its disk and rebuilds its record this often, instead of every second.
+const IDLE_CHECK_S: u64 = 4;
+
 /// Outputs that one [`Node::pump`] dispatches; the rest wait for the next turn.
 const STEPS_MAX: usize = 10_000;
 
@@ -319,11 +322,13 @@ impl Node {
         pods.check_storage(now_us, out);
         self::pods::changed_files::check(pods, out);
         self::pods::one_off::end_without_client(pods, now_us, cluster, out);
-        volumes.check_disk(cluster, out);
+        if !out.is_idle_second() || (now_us / 1_000_000).is_multiple_of(IDLE_CHECK_S) {
+            volumes.check_disk(cluster, out);
+            out.republish();
+        }
         if !machine.in_maintenance() && machine.shutdown.serves() {
             volumes.tick(now_us, machine.is_draining(), cluster, pods, out);
         }
-        out.republish();
         std::mem::take(&mut pods.deferred).into_iter().for_each(|claim| self.prepare_pod(claim));
     }
 

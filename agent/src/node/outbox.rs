@@ -88,6 +88,8 @@ pub(crate) struct Outbox {
     pub(crate) has_compared_clocks: bool,
     record_stale: bool,
     longest_turn_us: u64,
+    /// Turns and changes of conditions since the last [`Outbox::is_idle_second`].
+    activity: u64,
 }
 
 impl Outbox {
@@ -110,6 +112,7 @@ impl Outbox {
             has_compared_clocks: false,
             record_stale: false,
             longest_turn_us: 0,
+            activity: 0,
         }
     }
 
@@ -185,8 +188,9 @@ impl Outbox {
     pub(super) fn set_condition(&mut self, condition: &Condition) -> bool {
         let entry = (condition.reason(), condition.to_string());
         let changed = !self.conditions.contains(&entry);
-        self.clear_condition(entry.0);
+        self.conditions.retain(|other| other.0 != entry.0);
         self.conditions.insert(entry);
+        self.activity += u64::from(changed);
         changed
     }
 
@@ -199,6 +203,7 @@ impl Outbox {
     }
 
     pub(super) fn clear_condition(&mut self, reason: ConditionReason) {
+        self.activity += u64::from(self.has_condition(reason));
         self.conditions.retain(|(other, _)| *other != reason);
     }
 
@@ -233,6 +238,12 @@ impl Outbox {
     pub(super) fn record_turn(&mut self, cpu: Duration) {
         let cpu_us = u64::try_from(cpu.as_micros()).unwrap_or(u64::MAX);
         self.longest_turn_us = self.longest_turn_us.max(cpu_us);
+        self.activity += 1;
+    }
+
+    /// Whether nothing has happened since the turn of the last call.
+    pub(super) fn is_idle_second(&mut self) -> bool {
+        std::mem::take(&mut self.activity) == 1
     }
 
     /// CPU time of the core thread's longest turn.

@@ -107,7 +107,7 @@ fn notify(link: Option<&AgentEnd>, message: &ToInit) -> anyhow::Result<()> {
 
 /// Sends heartbeats to PID 1 until it asks for a drain.
 pub(crate) async fn heartbeat(link: Option<&AgentEnd>) -> anyhow::Result<()> {
-    let mut every = tokio::time::interval(Duration::from_millis(link::ALIVE_EVERY_MS));
+    let mut every = tokio::time::interval(Duration::from_millis(link::ALIVE_EVERY_MS / 2));
     loop {
         every.tick().await;
         notify(link, &ToInit::Alive)?;

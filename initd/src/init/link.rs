@@ -25,7 +25,7 @@ use crate::{Error, Result, sys};
 /// The environment variable with the agent's descriptor number.
 pub const ENV: &str = "QUELEA_INIT";
 /// The agent's heartbeat interval.
-pub const ALIVE_EVERY_MS: u64 = 1_000;
+pub const ALIVE_EVERY_MS: u64 = 2_000;
 /// PID 1 kills and restarts an agent that is silent for longer.
 pub const ALIVE_MS_MAX: u64 = 10_000;
 /// Longer packets are rejected.

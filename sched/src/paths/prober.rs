@@ -9,11 +9,10 @@ use crate::api::{MemberState, Output};
 use crate::view::{Node, View};
 
 /// One peer is probed this often.
-const ROUND_US: u64 = 4_000_000;
+const ROUND_US: u64 = 8_000_000;
 /// Each probe goes to another peer, after an ARP broadcast that all machines read. So a round takes
-/// longer for each so many nodes, up to the factor below.
-const NODES_PER_ROUND: usize = 32;
-const ROUND_FACTOR_MAX: usize = 3;
+/// twice as long in a flock of this size.
+const LARGE_FLOCK: usize = 96;
 /// An unanswered probe is repeated after this time.
 const RETRY_US: u64 = 1_000_000;
 /// A path is broken after this many in a row. At 10 % loss, one check in 20,000 fails by chance.
@@ -98,7 +97,7 @@ impl Prober {
     }
 
     fn begin_round(&mut self, view: &View) {
-        let factor = (view.live() / NODES_PER_ROUND).clamp(1, ROUND_FACTOR_MAX) as u64;
+        let factor = if view.live() < LARGE_FLOCK { 1 } else { 2 };
         // An overloaded flock loses probes, and more of them would add to its load.
         let next_us = view.now_us + factor * ROUND_US + 16 * view.delay_us;
         // The agent wakes at whole seconds anyway.
@@ -160,7 +159,7 @@ mod tests {
 
     #[test]
     fn the_cost_does_not_grow_with_the_flock_and_an_earlier_build_is_not_probed() {
-        for (nodes, probes) in [(2, 30), (5, 30), (1_000, 10)] {
+        for (nodes, probes) in [(2, 14), (5, 14), (1_000, 6)] {
             assert_eq!(minute(nodes, ("n2", Port::Overlay)), (probes, Vec::new()));
         }
     }
