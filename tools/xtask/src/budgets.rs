@@ -7,7 +7,7 @@ use crate::run;
 
 const PROGRAM_BYTES_MAX: [(&str, u64); 2] = [("quelead", 13_350_000), ("quelea", 13_550_000)];
 /// By set of modules. Debian's kernel updates change these a little.
-const INITRAMFS_BYTES_MAX: [(&str, u64); 2] = [("qemu", 8_900_000), ("rack", 18_050_000)];
+const INITRAMFS_BYTES_MAX: [(&str, u64); 2] = [("qemu", 9_300_000), ("rack", 18_550_000)];
 
 pub(crate) fn stage() -> Result<()> {
     let built = run::build_release()?.dir;
