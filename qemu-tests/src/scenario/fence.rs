@@ -25,18 +25,16 @@ fn doubled(ctl: &mut Ctl) -> Result<Vec<String>> {
     Ok(by_slot.into_iter().filter(|(_, n)| *n > 1).map(|(slot, _)| slot).collect())
 }
 
-/// How long the duplicates ran on, and the longest time that a slot was doubled in some view, in
-/// seconds.
-fn after_resume(cluster: &Cluster, ctls: &mut [Ctl], victim: usize) -> Result<(f64, f64)> {
+/// Waits until the duplicates are gone. Returns the longest time that a slot was doubled in some
+/// view, in seconds.
+fn after_resume(cluster: &Cluster, ctls: &mut [Ctl], victim: usize) -> Result<f64> {
     let resumed = Instant::now();
-    let (mut gone, mut since, mut longest) = (None, None::<Instant>, 0.0f64);
+    let (mut since, mut longest) = (None::<Instant>, 0.0f64);
     let patience = seconds(30).mul_f64(pace::stretch());
     // Keep watching for a while: stopped pods must not come back.
     let mut quiet = None::<Instant>;
     loop {
-        if gone.is_none() && ctls[victim].find("/hello")?.is_empty() {
-            gone = Some(resumed.elapsed().as_secs_f64());
-        }
+        let gone = ctls[victim].find("/hello")?.is_empty();
         let mut now = Vec::new();
         for viewer in [0, victim] {
             now.extend(doubled(&mut ctls[viewer])?);
@@ -52,7 +50,7 @@ fn after_resume(cluster: &Cluster, ctls: &mut [Ctl], victim: usize) -> Result<(f
         }
         let view =
             seen(&mut ctls[0], "alive")?.len() == 3 && seen(&mut ctls[victim], "alive")?.len() == 3;
-        if gone.is_some() && since.is_none() && view {
+        if gone && since.is_none() && view {
             if quiet.get_or_insert_with(Instant::now).elapsed() > seconds(3) {
                 break;
             }
@@ -61,11 +59,11 @@ fn after_resume(cluster: &Cluster, ctls: &mut [Ctl], victim: usize) -> Result<(f
         }
         ensure!(
             resumed.elapsed() < patience,
-            "duplicates gone: {gone:?}, doubled: {now:?}, one view: {view}\n{}",
+            "duplicates gone: {gone}, doubled: {now:?}, one view: {view}\n{}",
             cluster.vms[victim].tail()
         );
     }
-    Ok((gone.context("duplicates")?, longest))
+    Ok(longest)
 }
 
 fn frozen(
@@ -91,8 +89,12 @@ fn frozen(
     })?;
     let replaced = start.elapsed().as_secs_f64();
     std::thread::sleep(STILL);
+    let (mark, resumed) = (cluster.vms[victim].mark(), cluster.vms[victim].age());
     still(&cluster.vms[victim], false)?;
-    let (gone, longest) = after_resume(&cluster, &mut ctls, victim)?;
+    let longest = after_resume(&cluster, &mut ctls, victim)?;
+    // From the log, because one round of queries takes emulated machines longer than the limit.
+    let (stopped, _) = cluster.vms[victim].line_after(mark, "ContainerStopped", Duration::ZERO)?;
+    let gone = stopped.saturating_sub(resumed).as_secs_f64();
     // Exactly three replicas, on any of the machines.
     ready(&mut ctls[0], "hello", 3, seconds(30))?;
     one_view(&mut ctls.iter_mut().collect::<Vec<_>>(), 3, seconds(10))?;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::Args;
 
 use crate::packages::{self, Requirement, backups, debian};
@@ -206,6 +206,12 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
     run::check(&mut harness(options)?)
 }
 
+/// Unoptimised, the harness takes seconds to prepare each scenario, and minutes to search disks.
+fn optimised_harness() -> Result<PathBuf> {
+    let mut programs = run::executables(build("fast").args(["--bin", "qemu-tests"]))?;
+    programs.pop().context("cargo built no qemu-tests")
+}
+
 /// Builds the programs, and returns the command that runs the scenarios.
 fn harness(options: &Options) -> Result<Command> {
     let optimised = match options.profile.as_str() {
@@ -214,10 +220,13 @@ fn harness(options: &Options) -> Result<Command> {
     };
     let mut command = match &optimised {
         Some(dir) => Command::new(dir.join("qemu-tests")),
-        None if options.profile == "dev" || run::has_built_tests() => {
+        None if options.profile == "dev" => {
             Command::new(run::build_tests()?.dir.join("qemu-tests"))
         }
-        None => run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests", "--"]),
+        None if options.list => {
+            run::cargo(&["run", "--quiet", "--locked", "-p", "qemu-tests", "--"])
+        }
+        None => Command::new(optimised_harness()?),
     };
     packages::expose(&mut command).env("QUELEA_TEST_WRAPPER", run::test_wrapper());
     command.current_dir(run::root()).args(&options.names);

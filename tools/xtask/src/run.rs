@@ -275,10 +275,6 @@ pub(crate) fn test_wrapper() -> &'static str {
     if enforces_lints() { "clippy-driver" } else { "" }
 }
 
-pub(crate) fn has_built_tests() -> bool {
-    TESTS.get().is_some()
-}
-
 /// Builds all tests, once in a run, and prints the warnings.
 pub(crate) fn build_tests() -> Result<&'static TestBuild> {
     if let Some(build) = TESTS.get() {
