@@ -31,8 +31,9 @@ const FIXED: [(&str, &str); 5] = [
     ("gossip", "--gossip --nodes 50 --minutes 8 --wide 12 --seeds 3 --twice"),
 ];
 
-/// An hour per flock, with time to settle between faults.
-const LONG: &str = "--seeds 204 --seconds 3600 --pace 5";
+/// An hour per flock, with time to settle between faults. Seeds also decide the flocks' sizes, so
+/// [`NODE_HOURS_MIN`] needs a margin.
+const LONG: &str = "--seeds 230 --seconds 3600 --pace 5";
 
 /// The sets whose seeds differ from day to day.
 const NEW: [(&str, &str); 5] = [
