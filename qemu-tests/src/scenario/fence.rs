@@ -25,8 +25,8 @@ fn doubled(ctl: &mut Ctl) -> Result<Vec<String>> {
     Ok(by_slot.into_iter().filter(|(_, n)| *n > 1).map(|(slot, _)| slot).collect())
 }
 
-/// Waits until the duplicates are gone. Returns the longest time that a slot was doubled in some
-/// view, in seconds.
+/// Waits until the duplicates are gone. Returns the longest time in seconds that a node listed two
+/// ready replicas for one slot.
 fn after_resume(cluster: &Cluster, ctls: &mut [Ctl], victim: usize) -> Result<f64> {
     let resumed = Instant::now();
     let (mut since, mut longest) = (None::<Instant>, 0.0f64);

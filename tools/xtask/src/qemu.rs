@@ -206,7 +206,7 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
     run::check(&mut harness(options)?)
 }
 
-/// Unoptimised, the harness takes seconds to prepare each scenario, and minutes to search disks.
+/// Unoptimised, the harness takes CPU time from the machines when it packs images or reads disks.
 fn optimised_harness() -> Result<PathBuf> {
     let mut programs = run::executables(build("fast").args(["--bin", "qemu-tests"]))?;
     programs.pop().context("cargo built no qemu-tests")
