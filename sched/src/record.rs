@@ -379,6 +379,9 @@ pub const MAINTENANCE: &str = "maintenance: ";
 /// The status of a running, unready pod without a more specific reason. Released clients compare
 /// these words.
 pub const UNREADY_TEXT: &str = "its probes have not passed";
+/// The status of a running pod on a fenced node.
+const FENCED_TEXT: &str =
+    "its node was paused or declared dead, and waits to hear from a majority of the flock";
 /// The status of a pod that is being stopped.
 const STOPPING_WORDS: &str =
     "the pod is stopping, and is killed if it still runs after its grace period (`stop`)";
@@ -398,6 +401,7 @@ impl ClaimRecord {
     #[must_use]
     pub fn said(&self) -> String {
         let now = match self.state {
+            ClaimState::Running if !self.ready && self.fenced => FENCED_TEXT,
             ClaimState::Running if !self.ready => UNREADY_TEXT,
             ClaimState::Stopping => STOPPING_WORDS,
             _ => "",

@@ -8,6 +8,7 @@ use crate::member::State;
 use crate::message::{GENERATION_MAX, Status, Update};
 use crate::outbox::Dest;
 use crate::swim::queue::Queue;
+use crate::swim::table::Entry;
 use crate::swim::{Ctx, Swim};
 
 /// Generation bumps per boot. Further conflicts over our name are only reported.
@@ -81,12 +82,19 @@ impl Swim {
             return;
         }
         self.last_death = Some(death);
-        // A sender that we consider dead was across a partition. A live one saw us stall.
+        // A sender that is dead here, or has just come back, was across a partition. Any other
+        // saw us stall.
+        let is_healing = self.is_healing(ctx.now_us);
+        let is_back = |e: &Entry| is_healing && ctx.now_us < e.changed_us + HEALING_US;
         let sender = self.sender.filter(|nid| !self.was_cut_off(*nid, ctx.now_us));
         let sender = sender.and_then(|nid| self.table.get(nid));
-        if sender.is_some_and(|e| e.member.state.is_live()) {
+        if sender.is_some_and(|e| e.member.state.is_live() && !is_back(e)) {
             ctx.event(Event::DeclaredDead);
         }
+    }
+
+    fn is_healing(&self, now_us: u64) -> bool {
+        self.revived_us.is_some_and(|at_us| now_us < at_us + HEALING_US)
     }
 
     /// Tells the sender of a refutation that it was dead. A machine that was paused with its clock
@@ -97,8 +105,7 @@ impl Swim {
         let refutes = u.generation == known.generation && u.incarnation > known.incarnation;
         // What a minority has seen during a partition must not fence the other side.
         let has_majority = (self.table.live().len() + 1) * 2 > self.table.len();
-        let is_healing = self.revived_us.is_some_and(|at_us| ctx.now_us < at_us + HEALING_US);
-        if known.state == State::Dead && refutes && has_majority && !is_healing {
+        if known.state == State::Dead && refutes && has_majority && !self.is_healing(ctx.now_us) {
             self.push_update(dest, u.nid, false, ctx);
         }
     }

@@ -156,3 +156,20 @@ fn a_restart_does_not_fence_a_peer_that_has_refuted_since() {
     assert!(world.agreed());
     assert!(!world.nodes[0].events.iter().any(|(_, event)| matches!(event, Event::DeclaredDead)));
 }
+
+/// A fence takes a node's pods out of service.
+#[test]
+fn a_partition_and_its_heal_fence_no_node() {
+    for (seed, (count, loss)) in (0..).zip([(3, 0), (9, 0), (9, 50), (48, 100)].repeat(2)) {
+        let mut world = joined(seed, count);
+        world.loss = loss;
+        world.cut = Box::new(|from, to| (from % 3 == 0) != (to % 3 == 0));
+        world.run(30 * S);
+        world.cut = Box::new(|_, _| false);
+        world.until(20 * S, World::agreed).expect("one view");
+        world.run(12 * S);
+        let is_told = |(_, event): &(u64, Event)| matches!(event, Event::DeclaredDead);
+        let fenced = (0..count).filter(|node| world.nodes[*node].events.iter().any(is_told));
+        assert_eq!(Vec::from_iter(fenced), [], "seed {seed}");
+    }
+}

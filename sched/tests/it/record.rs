@@ -79,6 +79,8 @@ fn claim_summary_is_one_line() {
     assert!(said(stopping, false, "", "").starts_with("the pod is stopping"));
     assert!(said(stopping, false, "exited", "").ends_with("; before that: exited"));
     assert_eq!(said(ClaimState::Failed, false, "no room", ""), "no room");
+    let fenced = ClaimRecord { state: running, fenced: true, ..ClaimRecord::default() };
+    assert!(fenced.said().starts_with("its node was paused or declared dead"));
 }
 
 proptest! {
