@@ -140,7 +140,7 @@ pub(super) async fn drain(context: &Context, format: Format, args: &cli::Drain) 
         return print_result(format, &args.target, &message, &answer);
     }
     let answer = node::drain(context, &args.target, args.timeout).await?;
-    machine::pools::check_drained(context, &args.target).await?;
+    machine::pools::check_drained(&context.after_failover(), &args.target).await?;
     let message = format!("node {} is drained; undo with `quelea node uncordon`", args.target);
     print_result(format, &args.target, &message, &answer)
 }

@@ -98,6 +98,42 @@ fn a_cordon_keeps_pods_a_drain_moves_them_and_both_outlive_the_agent() {
 }
 
 #[test]
+fn a_drain_is_watched_through_another_node_when_its_own_dies() {
+    let flock = Flock::up("drainer", 3);
+    flock.line("cordon n1");
+    flock.line("cordon n2");
+    flock.ok(&["run", &flock.file("hello.toml", &hello_spec(2, ""))]);
+    let log = flock.path("log");
+    let mut drain = flock.command(&["--node", "n1", "drain", "n3"]);
+    let mut drain = drain.stderr(std::fs::File::create(&log).unwrap()).spawn().unwrap();
+    let said = || std::fs::read_to_string(&log).unwrap();
+    eventually("the drain waits", || said().contains("blocks the drain"));
+    flock.line("dev kill n1");
+    flock.line("--node n2 uncordon n2");
+    assert!(drain.wait().unwrap().success() && said().contains("watching through"), "{}", said());
+    assert_eq!(ready_on(&flock.pods("n2", "hello"), Some("n2")), 2);
+}
+
+#[test]
+fn a_node_in_a_minority_does_not_report_an_app_as_stopped() {
+    let flock = Flock::up("outvoted", 3);
+    flock.ok(&["run", &flock.file("hello.toml", &hello_spec(3, ""))]);
+    for name in ["n2", "n3"] {
+        flock.ok(&["dev", "kill", name]);
+        eventually("it is dead", || node(&flock, "n1", name)["state"] == "dead");
+    }
+    let problem = "node n1 reaches only 1 of 3 nodes";
+    flock.line("--node n1 stop hello --detach");
+    eventually("n1's replica is gone", || count_on(&flock.pods("n1", "hello"), "n1") == 0);
+    for command in ["stop hello", "rm hello"] {
+        let line = format!("--node n1 --detailed-exitcode {command} --timeout 2");
+        let said = flock.say(&Vec::from_iter(line.split(' ')));
+        assert!(said.code == 5 && said.err.contains(problem), "{said:?}");
+        assert!(!said.err.contains("is stopped") && !said.err.contains("is deleted"), "{said:?}");
+    }
+}
+
+#[test]
 fn graceful_agent_exit_leaves_its_pods_running() {
     let flock = Flock::up("goodbye", 3);
     let spec = flock.file("hello.toml", &hello_spec(6, ""));

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use client::types::Pod;
+use client::routes;
+use client::types::Nodes;
 use gossip::Record;
 use records::{Key, Submission};
 
@@ -68,22 +69,40 @@ pub async fn gone(
     timeout_s: u64,
 ) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(timeout_s);
+    let name = format!("{namespace}/{}", app.unwrap_or("*"));
     let mut watched = AppWatcher::new(&context.endpoint, Some(namespace), app).await?;
+    let mut has_explained = false;
     loop {
         let left = watched.apps.values().flat_map(|of| &of.pods).filter(|pod| pod.node_alive);
-        let left: Vec<&Pod> = left.collect();
-        if left.is_empty() {
+        let left = Vec::from_iter(left.map(|pod| format!("{} on {}", pod.name, pod.node)));
+        let problem = if !left.is_empty() {
+            format!("still running after {timeout_s} s: {}; see `quelea events`", left.join(", "))
+        } else if let Some(problem) = minority(context).await? {
+            if !std::mem::replace(&mut has_explained, true) {
+                context.note(format!("{name}: waiting: {problem}"));
+            }
+            problem
+        } else {
             return Ok(());
-        }
+        };
         if Instant::now() >= deadline {
-            let names: Vec<String> =
-                left.iter().map(|pod| format!("{} on {}", pod.name, pod.node)).collect();
-            return Err(undecided(format!(
-                "{namespace}/{}: still running after {timeout_s} s: {}; see `quelea events`",
-                app.unwrap_or("*"),
-                names.join(", ")
-            )));
+            return Err(undecided(format!("{name}: {problem}")));
         }
         watched.next(POLL_INTERVAL).await?;
     }
+}
+
+/// Explains why a node that is cut off from most others cannot tell what still runs.
+async fn minority(context: &Context) -> Result<Option<String>> {
+    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
+    let (alive, silent) = (nodes.count(&["alive"]), nodes.count(&["suspect", "dead"]));
+    Ok((alive < silent).then(|| {
+        format!(
+            "node {} reaches only {alive} of {} nodes, and the others may run replicas until they \
+             hear of the change; repeat the command with `--node` through one of them, or remove \
+             those that will not come back with `quelea node forget`",
+            nodes.answered_by,
+            alive + silent
+        )
+    }))
 }

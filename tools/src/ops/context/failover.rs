@@ -68,6 +68,11 @@ impl Context {
         Self { is_restoring: self.is_restoring, ..self.at(endpoint) }
     }
 
+    /// Whether this context's node answers.
+    pub async fn answers(&self) -> bool {
+        ask(&self.endpoint).await.is_some()
+    }
+
     /// Looks for a node that answers, which may be the same one again.
     ///
     /// # Errors

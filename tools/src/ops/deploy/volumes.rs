@@ -380,9 +380,8 @@ async fn check_can_create(context: &Context, owner: &Owner) -> Result<()> {
         _ => {}
     }
     let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    let count =
-        |states: &[&str]| nodes.nodes.iter().filter(|n| states.contains(&&*n.state)).count();
-    let (live, voters) = (count(&["alive", "suspect"]), count(&["alive", "suspect", "dead"]));
+    let live = nodes.count(&["alive", "suspect"]);
+    let voters = live + nodes.count(&["dead"]);
     ensure!(
         live * 2 > voters,
         "cannot create volume {owner}: only {live} of {voters} nodes are alive, and a majority \

@@ -29,8 +29,28 @@ pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Av
     let mut serving = left_on(context, target).await?;
     warn_of_changed_files(context, target, &serving).await;
     serving.retain(|pod| pod.ready);
+    context.prepare_failover().await;
     let answer = set_wish(context, target, DRAIN).await?;
     let (start, timeout) = (Instant::now(), Duration::from_secs(timeout_s));
+    loop {
+        let watcher = context.after_failover();
+        match await_drained(&watcher, target, &serving, start, timeout).await {
+            // The error may also be about another node, such as the drained one.
+            Err(_) if !watcher.answers().await => context.fail_over(start + timeout).await?,
+            drained => return drained.map(|()| answer),
+        }
+    }
+}
+
+/// Follows a drain through one node.
+async fn await_drained(
+    context: &Context,
+    target: &str,
+    serving: &[Pod],
+    start: Instant,
+    timeout: Duration,
+) -> Result<()> {
+    let timeout_s = timeout.as_secs();
     let mut reported_why = false;
     loop {
         let mut left = left_on(context, target).await?;
@@ -43,8 +63,7 @@ pub async fn drain(context: &Context, target: &str, timeout_s: u64) -> Result<Av
         let late = start.elapsed() > timeout;
         if left.is_empty() && have_volumes_left(context, target, late).await? {
             let patience = timeout.saturating_sub(start.elapsed()).min(READY_WITHIN);
-            await_replacements(context, &serving, patience).await;
-            return Ok(answer);
+            return await_replacements(context, serving, patience).await;
         }
         if !reported_why && !left.is_empty() && (late || start.elapsed() > WHY_AFTER) {
             reported_why = true;
@@ -85,9 +104,10 @@ async fn warn_of_changed_files(context: &Context, target: &str, pods: &[Pod]) {
 
 /// A pod with volumes starts on its new node only after it has stopped on the old one. If it does
 /// not get ready there, the node is drained all the same.
-async fn await_replacements(context: &Context, moved: &[Pod], patience: Duration) {
+async fn await_replacements(context: &Context, moved: &[Pod], patience: Duration) -> Result<()> {
     let start = Instant::now();
-    while let Ok(pods) = context.endpoint.get::<Vec<Pod>>(&routes::pods()).await {
+    loop {
+        let pods: Vec<Pod> = context.endpoint.get(&routes::pods()).await?;
         let is_awaited = |old: &&Pod| {
             let is_same = |new: &&Pod| (&new.namespace, &new.name) == (&old.namespace, &old.name);
             let mut new = pods.iter().filter(|pod| pod.node_alive).filter(is_same).peekable();
@@ -101,7 +121,7 @@ async fn await_replacements(context: &Context, moved: &[Pod], patience: Duration
                     "warning: {namespace}/{name} is not ready again yet; see `quelea why {namespace}/{app}`"
                 ));
             }
-            return;
+            return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -16,6 +16,14 @@ pub struct Nodes {
     pub nodes: Vec<Node>,
 }
 
+impl Nodes {
+    /// The number of nodes that are in one of these states.
+    #[must_use]
+    pub fn count(&self, states: &[&str]) -> usize {
+        self.nodes.iter().filter(|node| states.contains(&&*node.state)).count()
+    }
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Node {
