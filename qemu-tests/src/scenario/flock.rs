@@ -30,10 +30,13 @@ fn mesh(env: &Env, test: &str, nodes: usize, goal_s: f64) -> Result<Outcome> {
     }
     // Measured twice: after one idle second PID 1 drops its program's pages, which the
     // initramfs holds anyway.
-    for (state, wait, goal) in [("busy_", Duration::ZERO, None), ("", seconds(3), Some(2048.0))] {
+    for (state, wait, is_at_rest) in [("busy_", Duration::ZERO, false), ("", seconds(3), true)] {
         std::thread::sleep(wait);
         let status = ctls[0].read("/proc/1/status")?;
-        for (key, metric, goal) in [("VmRSS", "rss", goal), ("RssAnon", "anon", None)] {
+        // The kernel maps a program in blocks of 64 KiB, so the resident size varies by 260 KiB
+        // between boots. Only the anonymous part costs memory.
+        for (key, metric, budget) in [("VmRSS", "rss", 2304.0), ("RssAnon", "anon", 576.0)] {
+            let goal = is_at_rest.then_some(budget);
             let kib = super::boot::status_kib(&status, key).context("memory of PID 1")?;
             let metric = format!("pid1_{state}{metric}_kib");
             figures.push(Figure::lower("qemu_mesh", &metric, kib as f64, "KiB", goal));
