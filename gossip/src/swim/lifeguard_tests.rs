@@ -534,6 +534,27 @@ fn death_report_is_verified_before_it_is_broadcast() {
 }
 
 #[test]
+fn ack_through_a_helper_ends_a_death_report_but_no_suspicion() {
+    let suspicion = update("b", Status::Suspect, Accusers::one(Nid::of("c")));
+    let report = update("b", Status::Dead, Accusers::default());
+    for (news, expected) in [(report, State::Alive), (suspicion, State::Suspect)] {
+        let mut peer = Peer::new("a");
+        peer.act(|swim, ctx| swim.apply(&news, ctx));
+        peer.pass(2 * ACK_US);
+        let request = |(to, sent): (&'static str, Vec<SentMessage>)| {
+            sent.into_iter().find_map(|sent| match sent {
+                SentMessage::PingReq(seq, target) if target == Nid::of("b") => Some((to, seq)),
+                _ => None,
+            })
+        };
+        let (helper, seq) = peer.sent().into_iter().find_map(request).unwrap();
+        assert_eq!(peer.state("b"), State::Suspect);
+        peer.receive(helper, Message::Ack { seq });
+        assert_eq!(peer.state("b"), expected);
+    }
+}
+
+#[test]
 fn helper_does_not_report_an_unconfirmed_target_dead() {
     let mut helper = Peer::new("b");
     let past = helper.swim.table.get(Nid::of("c")).unwrap().info();

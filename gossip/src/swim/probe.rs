@@ -293,7 +293,7 @@ impl Swim {
                 Some(entry) if from == target => back_off(entry, rtt_us),
                 _ => {}
             }
-            return;
+            return self.dismiss_death_report(target, ctx);
         }
         let late = self.failed.iter().position(|probe| (probe.seq, probe.target) == (seq, from));
         if let Some(probe) = late.and_then(|at| self.failed.remove(at)) {

@@ -1,6 +1,6 @@
 //! Suspicion: from the first failed probe to death or refutation.
 
-use crate::member::{Nid, State};
+use crate::member::{Member, Nid, State};
 use crate::message::{ACCUSERS_MAX, Accusers, Status, Update};
 use crate::swim::queue::Queue;
 use crate::swim::table::{Suspicion, below};
@@ -20,17 +20,16 @@ const SUSPECTS_FEW: usize = 3;
 impl Swim {
     /// Suspects a member after this node's own probe failed.
     pub(super) fn accuse_after_probe(&mut self, nid: Nid, ctx: &mut Ctx<'_>) {
-        let Some(entry) = self.table.get(nid) else { return };
-        let update = Update {
-            nid,
-            full: None,
-            generation: entry.member.generation,
-            incarnation: entry.member.incarnation,
-            status: Status::Suspect,
-            accusers: Accusers::one(self.table.my_nid()),
-            proof: None,
-        };
-        self.accuse(&update, false, ctx);
+        let Some(update) = self.verdict(nid, Status::Suspect) else { return };
+        let accusers = Accusers::one(self.table.my_nid());
+        self.accuse(&Update { accusers, ..update }, false, ctx);
+    }
+
+    /// This node's own update about a member's current incarnation.
+    fn verdict(&self, nid: Nid, status: Status) -> Option<Update<'static>> {
+        let Member { generation, incarnation, .. } = self.table.get(nid)?.member;
+        let (full, accusers, proof) = (None, Accusers::default(), None);
+        Some(Update { nid, full, generation, incarnation, status, accusers, proof })
     }
 
     /// Suspects a member, or adds accusers to a running suspicion. `declared_dead` is set if
@@ -90,6 +89,17 @@ impl Swim {
         }
         if let Some(entry) = self.table.touch(u.nid) {
             entry.suspicion = Some(Box::new(suspicion));
+        }
+    }
+
+    /// A probe has been answered, which disproves a death report. A member that is reached only
+    /// through helpers never hears of that report, and would stay suspect for good.
+    pub(super) fn dismiss_death_report(&mut self, nid: Nid, ctx: &mut Ctx<'_>) {
+        let is_report = |it: &Suspicion| it.accusers.len() == 0;
+        if self.table.get(nid).and_then(|e| e.suspicion.as_deref()).is_some_and(is_report)
+            && let Some(update) = self.verdict(nid, Status::Alive)
+        {
+            self.store(&update, State::Alive, ctx);
         }
     }
 
@@ -187,17 +197,7 @@ impl Swim {
     }
 
     pub(super) fn declare_dead(&mut self, nid: Nid, ctx: &mut Ctx<'_>) {
-        let Some(entry) = self.table.get(nid) else { return };
-        let member = &entry.member;
-        let update = Update {
-            nid,
-            full: None,
-            generation: member.generation,
-            incarnation: member.incarnation,
-            status: Status::Dead,
-            accusers: Accusers::default(),
-            proof: None,
-        };
+        let Some(update) = self.verdict(nid, Status::Dead) else { return };
         self.store_and_broadcast(&update, State::Dead, ctx);
     }
 

@@ -92,7 +92,7 @@ const fn replicated(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 55] = [
+pub const REGRESSIONS: [Regression; 56] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -183,6 +183,8 @@ pub const REGRESSIONS: [Regression; 55] = [
     lasting(1276),
     // Two nodes had missed the death of one behind NAT, and kept it as their coordinator.
     lasting(90142),
+    // A death report about a node that was reached only through others was never withdrawn.
+    Regression { seed: 11295403463, kinds: 25, scenario: Options::translated },
 ];
 
 #[must_use]
