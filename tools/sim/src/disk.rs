@@ -127,6 +127,13 @@ impl Disk {
         whole.map_or(0, |record| record.rev)
     }
 
+    /// Whether the commit of a release is durable here with all of its script.
+    #[must_use]
+    pub fn has_release(&self, key: &str) -> bool {
+        let open = |record| releases::commit::open(record, &|key| self.records.get(key).cloned());
+        self.records.get(key).and_then(open).is_some()
+    }
+
     /// The state that a boot reads.
     #[must_use]
     pub fn restored(&self) -> PersistedState {

@@ -5,7 +5,7 @@ use imagefs::{Digest, ImageHints, ImageRecord};
 use rand::RngExt;
 use records::Key;
 
-use super::{Ev, World};
+use super::{Ev, S, World};
 use crate::keys;
 use crate::options::Fault;
 
@@ -13,6 +13,8 @@ use crate::options::Fault;
 const NAMES: u32 = 4;
 /// Copies of a named image that no full disk may end.
 const COPIES: usize = 2;
+/// No node can know at once that another has lost its disk, so its copies count for this long.
+const NOTICE_US: u64 = 5 * S;
 
 fn record(reference: &str, number: u32) -> ImageRecord {
     let digest = Digest::of(&number.to_le_bytes());
@@ -81,7 +83,9 @@ impl World {
         self.machines[node].images.remove(digest);
         self.marks.hit("image let go");
         let left = self.holders(digest, &[node]);
-        if named && left < COPIES {
+        let losses = self.machines.iter().map(|m| &m.lost_images);
+        let unnoticed = losses.filter(|(at, it)| self.now < at + NOTICE_US && it.contains(digest));
+        if named && left + unnoticed.count() < COPIES {
             let name = &self.machines[node].name;
             self.violate(format!("{name} let go of {digest}, which has a name and {left} copies"));
         }

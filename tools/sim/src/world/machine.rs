@@ -47,6 +47,8 @@ pub(crate) struct Machine {
     pub(super) ring: Ring,
     /// Digests of the images on its disk.
     pub(super) images: BTreeSet<String>,
+    /// When it last lost its disk, and the images on that disk.
+    pub(super) lost_images: (u64, BTreeSet<String>),
     /// Boots of the machine: pods of an earlier one are gone.
     pub(crate) boots: u64,
     pub(crate) paused: bool,
@@ -90,9 +92,11 @@ impl World {
             self.marks.hit("disk lost an unsynced record");
         }
         if wipe {
+            self.acknowledge_releases();
+            let m = &mut self.machines[node];
             m.disk.wipe();
             m.prefix = None;
-            m.images.clear();
+            m.lost_images = (self.now, std::mem::take(&mut m.images));
             m.ring = self.keys.bundle.clone();
             self.wipe_volumes(node);
         }
@@ -186,6 +190,7 @@ pub(super) fn machine(i: usize, racks: usize, clock: Clock) -> Machine {
         prefix: None,
         ring: Keys::default().bundle,
         images: BTreeSet::new(),
+        lost_images: (0, BTreeSet::new()),
         disk_slow: false,
         tears: None,
         boots: 0,

@@ -68,6 +68,7 @@ impl World {
     pub(crate) fn can_lose(&self, lost: &[usize]) -> bool {
         self.can_lose_images(lost)
             && self.can_lose_volumes(lost)
+            && self.can_lose_projects(lost)
             && self.acked.iter().all(|(key, generation)| {
                 let mut others =
                     self.machines.iter().enumerate().filter(|(i, _)| !lost.contains(i));

@@ -6,6 +6,7 @@
 
 mod project;
 
+use compact::BTreeSet;
 use gossip::Record;
 use rand::RngExt;
 use releases::{Phase, Script, Stage, commit};
@@ -42,6 +43,8 @@ struct Project {
     old: Files,
     /// Each with the key of its commit.
     releases: Vec<(Files, String, Script)>,
+    /// The commits that two disks have had, which is what a client waits for.
+    acked: BTreeSet<String>,
     is_robbed: bool,
 }
 
@@ -60,8 +63,27 @@ impl World {
                     );
                 }
             }
-            self.releases.projects.push(Project { old, releases: Vec::new(), is_robbed: false });
+            let (releases, acked) = Default::default();
+            self.releases.projects.push(Project { old, releases, acked, is_robbed: false });
         }
+    }
+
+    pub(super) fn acknowledge_releases(&mut self) {
+        for Project { releases, acked, .. } in &mut self.releases.projects {
+            let copies = |key| self.machines.iter().filter(|it| it.disk.has_release(key)).count();
+            let keys = releases.iter().map(|(_, key, _)| key);
+            acked.extend(keys.filter(|key| copies(key.as_str()) > 1).cloned());
+        }
+    }
+
+    /// Whether other disks than these have each project and its acknowledged releases.
+    pub(super) fn can_lose_projects(&self, lost: &[usize]) -> bool {
+        let others = self.machines.iter().enumerate().filter(|(at, _)| !lost.contains(at));
+        let disks = Vec::from_iter(others.map(|(_, machine)| &machine.disk));
+        self.releases.projects.iter().all(|Project { old, acked, .. }| {
+            old.records().all(|it| disks.iter().any(|disk| disk.spec(&it.key) >= it.rev))
+                && acked.iter().all(|key| disks.iter().any(|disk| disk.has_release(key)))
+        })
     }
 
     /// Schedules the releases of the next project, and their faults.
