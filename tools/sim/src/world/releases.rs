@@ -6,6 +6,8 @@
 
 mod project;
 
+use std::iter::repeat;
+
 use compact::BTreeSet;
 use gossip::Record;
 use rand::RngExt;
@@ -43,7 +45,8 @@ struct Project {
     old: Files,
     /// Each with the key of its commit.
     releases: Vec<(Files, String, Script)>,
-    /// The commits that two disks have had, which is what a client waits for.
+    /// The commits that two disks have had, which is what a client and the nodes wait for, and
+    /// those that a thief has started without waiting. Losing their last disk is a known fault.
     acked: BTreeSet<String>,
     is_robbed: bool,
 }
@@ -169,15 +172,18 @@ impl World {
         let Some(Node { gossip, .. }) = &self.machines[node].node else { return };
         let project = &mut self.releases.projects[project];
         let prefix = format!("c/{}/", project.old.namespace);
-        let open = |record: Record| commit::open(&record, &|key| gossip.record(key));
+        let open = |it: Record| Some((commit::open(&it, &|key| gossip.record(key))?, it));
         let scripts = Vec::from_iter(gossip.range(&prefix).filter_map(open));
-        let writes = Vec::from_iter(scripts.iter().flat_map(Script::writes));
-        let Some(write) = writes.get(self.rng.random_range(0..writes.len().max(1))) else { return };
+        let writes = scripts.iter().flat_map(|(script, it)| script.writes().zip(repeat(&it.key)));
+        let writes = Vec::from_iter(writes);
+        let chosen = writes.get(self.rng.random_range(0..writes.len().max(1)));
+        let Some((write, commit)) = chosen else { return };
         if self.options.verbose {
             println!("{:>8} n{node}: thief publishes {} {}", self.now / 1000, write.key, write.rev);
         }
         self.marks.hit("thief published a record");
         project.is_robbed = true;
+        project.acked.insert(commit.to_string());
         self.merge(node, write.decode().collect());
     }
 
