@@ -1,13 +1,9 @@
 //! The app that runs BIRD on the nodes that announce the floating addresses (ADR 049).
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+#[cfg(target_os = "linux")]
+mod image;
 
-use abi::Arch;
 use anyhow::{Context as _, Result, ensure};
-use images::cpio::Archive;
-use images::deb::Apt;
 use records::bgp::{APP, CONFIG_FILE, DIR, LABEL, SOCKET_FILE};
 use records::{Key, NodeSettings};
 use sched::spec::host_access::NETWORK;
@@ -15,13 +11,10 @@ use sched::spec::host_access::NETWORK;
 use crate::ops::app::deployment::newest;
 use crate::ops::app::submit::submit_with;
 use crate::ops::context::Context;
-use crate::ops::image::owners::Owners;
-use crate::ops::image::push;
+use crate::ops::deploy;
 use crate::ops::image::resolve::Pull;
 use crate::ops::specs::{self, Input, Source};
 use crate::ops::system_app::{self, NAMESPACE};
-use crate::ops::workspace::Workspace;
-use crate::ops::{boot, deploy};
 
 /// The name of the image that is made from Debian's package.
 const IMAGE: &str = "quelea-bird";
@@ -61,7 +54,11 @@ pub(super) async fn deploy(context: &Context, image: Option<&str>) -> Result<()>
         return Ok(());
     }
     if image.is_none_or(str::is_empty) {
-        push_debian_image(context).await.context(
+        #[cfg(target_os = "linux")]
+        let pushed = image::push(context, IMAGE).await;
+        #[cfg(not(target_os = "linux"))]
+        let pushed: Result<()> = Err(anyhow::anyhow!("that needs Linux"));
+        pushed.context(
             "cannot make an image from Debian's package bird2; give one with BIRD 2 or 3 as \
              /usr/sbin/bird by --bgp-image",
         )?;
@@ -94,33 +91,4 @@ pub(super) async fn remove(context: &Context) -> Result<()> {
         context.submit(&context.operator()?.record(&key, last.as_ref(), body)).await?;
     }
     Ok(())
-}
-
-async fn push_debian_image(context: &Context) -> Result<()> {
-    let architectures = push::flock_architectures(context).await;
-    ensure!(architectures.len() <= 1, "the nodes have several architectures");
-    let arch = architectures.first().and_then(|name| Arch::parse(name)).unwrap_or(Arch::HOST);
-    context.note("making an image of BIRD from Debian's packages");
-    let (mut files, root) = (Archive::new(), Workspace::create()?);
-    let apt = Apt::new(arch, &boot::build::cache_dir()?);
-    images::add_programs(&mut files, &apt, &["bird2"], &["bird"], "lib")?;
-    for path in files.paths() {
-        let place = match (path, arch) {
-            ("lib/bird", _) => "usr/sbin/bird",
-            ("lib/ld.so", Arch::Amd64) => "lib64/ld-linux-x86-64.so.2",
-            ("lib/ld.so", Arch::Arm64) => "lib/ld-linux-aarch64.so.1",
-            _ => path,
-        };
-        if let Some(bytes) = files.get(path).filter(|_| path != "lib") {
-            write_program(&root.path().join(place), bytes)?;
-        }
-    }
-    push::push(context, &root.path().to_string_lossy(), Some(IMAGE), Owners::Root).await.map(drop)
-}
-
-fn write_program(path: &Path, bytes: &[u8]) -> Result<()> {
-    std::fs::create_dir_all(path.parent().unwrap_or(path))
-        .and_then(|()| std::fs::write(path, bytes))
-        .and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(0o755)))
-        .with_context(|| format!("cannot write {}", path.display()))
 }
