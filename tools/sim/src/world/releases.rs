@@ -47,7 +47,7 @@ struct Project {
     releases: Vec<(Files, String, Script)>,
     /// The commits that two disks have had, which is what a client and the nodes wait for, and
     /// those that a thief has started without waiting. Losing their last disk is a known fault.
-    acked: BTreeSet<String>,
+    spared: BTreeSet<String>,
     is_robbed: bool,
 }
 
@@ -66,16 +66,16 @@ impl World {
                     );
                 }
             }
-            let (releases, acked) = Default::default();
-            self.releases.projects.push(Project { old, releases, acked, is_robbed: false });
+            let (releases, spared) = Default::default();
+            self.releases.projects.push(Project { old, releases, spared, is_robbed: false });
         }
     }
 
     pub(super) fn acknowledge_releases(&mut self) {
-        for Project { releases, acked, .. } in &mut self.releases.projects {
+        for Project { releases, spared, .. } in &mut self.releases.projects {
             let copies = |key| self.machines.iter().filter(|it| it.disk.has_release(key)).count();
             let keys = releases.iter().map(|(_, key, _)| key);
-            acked.extend(keys.filter(|key| copies(key.as_str()) > 1).cloned());
+            spared.extend(keys.filter(|key| copies(key.as_str()) > 1).cloned());
         }
     }
 
@@ -83,9 +83,9 @@ impl World {
     pub(super) fn can_lose_projects(&self, lost: &[usize]) -> bool {
         let others = self.machines.iter().enumerate().filter(|(at, _)| !lost.contains(at));
         let disks = Vec::from_iter(others.map(|(_, machine)| &machine.disk));
-        self.releases.projects.iter().all(|Project { old, acked, .. }| {
+        self.releases.projects.iter().all(|Project { old, spared, .. }| {
             old.records().all(|it| disks.iter().any(|disk| disk.spec(&it.key) >= it.rev))
-                && acked.iter().all(|key| disks.iter().any(|disk| disk.has_release(key)))
+                && spared.iter().all(|key| disks.iter().any(|disk| disk.has_release(key)))
         })
     }
 
@@ -183,7 +183,7 @@ impl World {
         }
         self.marks.hit("thief published a record");
         project.is_robbed = true;
-        project.acked.insert(commit.to_string());
+        project.spared.insert(commit.to_string());
         self.merge(node, write.decode().collect());
     }
 
