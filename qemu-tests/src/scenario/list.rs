@@ -316,14 +316,14 @@ pub const ALL: &[Scenario] = &[
         "it is converted, resized, moved, overridden, deleted and restored; its data and ports are private; a full disk and lost machines are repaired",
     ),
     full(
-        "replicated_secondary_is_lost",
-        replicated_volumes::endurance::secondary,
-        "100 times, under writers with fsync, empty flushes and O_DIRECT on unequal disks: none hangs or loses a write",
-    ),
-    full(
         "replicated_disks_fail",
         replicated_volumes::endurance::random,
-        "the same with 100 faults of both copies, with disks that hang or fail during a resynchronisation",
+        "100 faults of both copies, under writers with fsync, empty flushes and O_DIRECT on unequal disks: none hangs or loses a write",
+    ),
+    benchmark(
+        "replicated_secondary_is_lost",
+        replicated_volumes::endurance::secondary,
+        "the same with only the four losses of the secondary, 25 times each",
     ),
     full(
         "replicated_terabyte",
