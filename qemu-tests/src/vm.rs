@@ -177,7 +177,7 @@ impl Vm {
         let mut child = command.spawn().context("start QEMU")?;
         let lines = Lines::default();
         let serial = child.stdout.take().context("QEMU has no stdout")?;
-        let log = File::options().create(true).append(true).open(path("serial"))?;
+        let log = File::options().create(true).append(true).open(path(crate::qemu::SERIAL_FILE))?;
         let into = Arc::clone(&lines);
         let pid = child.id();
         let reader = std::thread::Builder::new()
