@@ -35,6 +35,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     })
 }
 
+/// The image also gets the loader of `/bin/sh`, which restic may need although `ldd` names none.
 fn back_up(servers: &Servers) -> Result<Vec<Figure>> {
     servers.on(0, "mkdir /srv/backups; findmnt / | grep 'vda *ext4'")?;
     servers.on(0, "test -d /sys/kernel/tracing/instances").context("the kernel has no tracing")?;
@@ -42,7 +43,7 @@ fn back_up(servers: &Servers) -> Result<Vec<Figure>> {
         "quelea up {}; quelea node set n1 grants.host_paths+=/srv/backups
          mkdir -p image/bin; cp guest bin/restic /bin/busybox image/bin; echo secret >password
          for it in sh cat sleep; do ln -s busybox image/bin/$it; done
-         ldd bin/restic | grep -o '/lib[^ ]*' | xargs cp -L --parents -t image
+         ldd bin/restic /bin/sh | grep -o '/lib[^ ]*' | sort -u | xargs cp -L --parents -t image
          quelea image push ./image --tag restic; quelea run app.toml --detach",
         login(0)
     ))?;
