@@ -25,6 +25,7 @@ use self::project::Project;
 use self::systems::System;
 use self::trial::Observation;
 use crate::run;
+use crate::test::Run;
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Peer {
@@ -63,18 +64,18 @@ struct Report {
     unexplained: BTreeMap<String, Vec<String>>,
 }
 
-pub(crate) fn stage() -> Result<()> {
-    for (peer, seeds) in [(Peer::Compose, 200), (Peer::Swarm, 0), (Peer::Kubernetes, 30)] {
-        compare(&Options {
-            peer,
-            cases: vec![String::new()],
-            seeds,
-            start: 0,
-            jobs: 6,
-            binaries: None,
-        })?;
-    }
-    Ok(())
+pub(crate) fn stage(run: &mut Run) -> Result<()> {
+    let checks = [
+        ("compose", Peer::Compose, 200),
+        ("swarm", Peer::Swarm, 0),
+        ("kubernetes", Peer::Kubernetes, 30),
+    ];
+    checks.into_iter().try_for_each(|(name, peer, seeds)| {
+        let cases = vec![String::new()];
+        run.check(name, || {
+            compare(&Options { peer, cases, seeds, start: 0, jobs: 6, binaries: None })
+        })
+    })
 }
 
 pub(crate) fn compare(options: &Options) -> Result<()> {

@@ -93,7 +93,7 @@ const STAGES: &[Stage] = &[
     always("qemu", "machines and clusters in QEMU", qemu::stage),
     full("upgrade", "from the latest release and back, under load", |_| released::upgrade()),
     full("stacks", "an etcd cluster from its manifest", |_| stacks::stage()),
-    full("compare", "files behave as under Docker and Kubernetes", |_| compare::stage()),
+    full("compare", "files behave as under Docker and Kubernetes", compare::stage),
     full("dashboard", "the page in a browser", |_| dashboard::stage()),
     full("serve", "the team's service with a provider, a fuzzer and load", serve::stage),
     full("site", "the manual builds as a site", |_| docs::build()),

@@ -123,6 +123,7 @@ impl System for Docker {
     }
 
     fn down(&self, project: &Path) -> Result<()> {
-        self.run(project, &["down"], &["rm"]).map(drop)
+        // Swarm refuses to remove a network until its tasks have ended, and does not wait for them.
+        until("Docker removes the project", || self.run(project, &["down"], &["rm"]).map(|_| true))
     }
 }
