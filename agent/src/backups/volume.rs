@@ -24,9 +24,12 @@ use crate::volume::{Error, Place, View, Volume};
 const HOLE_BYTES_MIN: u64 = 1 << 30;
 /// A file system that compresses holds up to so many times its used space.
 const COMPRESSION_MAX: u64 = 4;
-/// How long a backup waits for a copy, which may be due at the same time every day.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a backup waits for a copy, which may be due at the same time every day, and how long a
+/// replacement of the files waits for a backup.
+pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Ends the status of a volume that is being backed up.
+const DESTINATION: &str = "the backup repository";
 
 /// The method of a snapshot that lacks what its pods had not synced.
 const UNSYNCED: &str = "unsynced";
@@ -150,11 +153,17 @@ async fn tags(
     Ok(tags)
 }
 
+/// Whether a volume cannot be locked because it is being backed up.
+pub(crate) fn is_backup_running(error: &node::Error) -> bool {
+    matches!(error, node::Error::Volume(error)
+        if matches!(&**error, SlotError::Busy { status, .. } if status.ends_with(DESTINATION)))
+}
+
 /// Returns whether pods write to the volume.
 async fn lock(volume: &Volume) -> Result<bool, BackupError> {
     let began = Instant::now();
     loop {
-        match volume.lock_for_read("the backup repository").await? {
+        match volume.lock_for_read(DESTINATION).await? {
             Err(node::Error::Volume(error))
                 if matches!(*error, SlotError::Busy { .. }) && began.elapsed() < BUSY_TIMEOUT => {}
             locked => return Ok(locked?),

@@ -10,6 +10,7 @@ use volume_steps::Clock;
 use volume_steps::node::Refusal;
 use volume_steps::node::files::{Files, Replacements};
 
+use crate::backups::volume::{BUSY_TIMEOUT, POLL_INTERVAL, is_backup_running};
 use crate::boxed::blocking;
 use crate::error::ApiError;
 use crate::node::command::{LockFiles, TakeFiles, UnlockFiles};
@@ -55,8 +56,16 @@ impl Files for ServerState {
         blocking(move || work(&Real, &places)).await
     }
 
+    /// Waits for a backup: it starts by itself, and the operator has already stopped the apps.
     async fn lock(&self, owner: &Owner, status: &'static str) -> Result<u64, ApiError> {
-        Ok(self.core.command(LockFiles { owner: owner.clone(), status }).await??)
+        let began = Instant::now();
+        loop {
+            match self.core.command(LockFiles { owner: owner.clone(), status }).await? {
+                Err(error) if is_backup_running(&error) && began.elapsed() < BUSY_TIMEOUT => {}
+                locked => return Ok(locked?),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn unlock(&self, owner: &Owner, new: Option<(Mark, Event)>) -> Result<(), ApiError> {

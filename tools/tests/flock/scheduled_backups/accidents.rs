@@ -397,3 +397,25 @@ exec real "$@""#;
     backup_ok(&flock, &format!("enable {} --image restic", store.path()));
     fails(&flock, "now", "memory limit of 256 MiB");
 }
+
+#[test]
+fn an_import_waits_for_a_running_backup() {
+    let store = Store::new("busy");
+    let flock = store.flock("busy", 1);
+    flock.file("script", "#!/bin/sh\n[ \"$1\" = backup ] && sleep 6\nexec real \"$@\"");
+    sh(&flock, "mv restic/bin/restic restic/bin/real; install script restic/bin/restic");
+    super::import(&flock, "restic", &[]);
+    run_files(&flock, "shop", "");
+    let archive = flock.path("files.tar");
+    exec(&flock, "shop/web.0", "echo first >/files/note");
+    flock.line(&format!("volume export shop/files {archive}"));
+    exec(&flock, "shop/web.0", "echo second >/files/note");
+    flock.line("stop shop/web");
+    backup_ok(&flock, &format!("enable {} --image restic", store.path()));
+    within(RESTIC_TIMEOUT, "the volume is being backed up", || {
+        flock.line("volume ls -o json").contains("copying to the backup repository")
+    });
+    flock.line(&format!("volume import shop/files {archive} --replace"));
+    flock.line("start shop/web");
+    assert_eq!(exec(&flock, "shop/web.0", "cat /files/note"), "first\n");
+}
