@@ -99,6 +99,22 @@ fn a_floating_address_survives_its_holders_drain_hang_and_death() {
 }
 
 #[test]
+fn a_drain_ends_when_the_floating_address_has_moved_or_says_that_it_stays() {
+    let (flock, address) = (Flock::up("floating-drain", 2), "10.77.0.50");
+    flock.ok(&["ingress", "set", "--address", address]);
+    let [first] = flock.holders(2, ip(address)).try_into().unwrap();
+    let second = if first == "n1" { "n2" } else { "n1" };
+
+    let said = flock.say(&["drain", &first]);
+    assert!(said.code == 0 && !said.err.contains("keeps"), "{said:?}");
+    assert_eq!(flock.holders(2, ip(address)), [second]);
+
+    let said = flock.say(&["drain", second]);
+    let warning = format!("node {second} keeps the floating address {address}");
+    assert!(said.code == 0 && said.err.contains(&warning), "{said:?}");
+}
+
+#[test]
 fn a_hook_moves_a_routed_address() {
     let flock = Flock::up("routed", 2);
     let (log, hook) = (flock.path("log"), flock.path("hook"));

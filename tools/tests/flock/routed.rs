@@ -204,7 +204,8 @@ fn racks_announce_an_address_by_bgp_through_a_drain_and_a_power_cut() {
         serves_https 10.5.0.1
 
         # A router that loses its first or last path also moves connections between the others.
-        for node in n1 n3; do
+        # The second drain of n1 has no pod to wait for.
+        for node in n1 n1 n3; do
             start_clients
             quelea node drain $node
             has_paths 2

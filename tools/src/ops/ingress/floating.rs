@@ -16,6 +16,8 @@ const ADDRESSES_MAX: usize = 16;
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(30);
 /// BIRD's image has to reach the nodes first.
 const BGP_TIMEOUT: Duration = Duration::from_secs(90);
+/// A handover takes about two seconds.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Serialize)]
@@ -112,6 +114,29 @@ fn describe(ip: IpAddr, uses_bgp: bool, nodes: &[Node]) -> FloatingAddress {
 pub async fn list(context: &Context, settings: &IngressSettings) -> Result<Vec<FloatingAddress>> {
     let nodes = nodes(context).await?;
     Ok(settings.addresses.iter().map(|ip| describe(*ip, settings.bgp, &nodes)).collect())
+}
+
+/// Waits until a draining node has handed its addresses over, and warns of those that it keeps.
+pub(in crate::ops) async fn await_handover(context: &Context, name: &str) -> Result<()> {
+    let start = Instant::now();
+    loop {
+        let nodes = nodes(context).await?;
+        let own = nodes.iter().filter(|node| node.name == name).flat_map(|it| it.floating.keys());
+        // Whether BGP is on matters only for `problem`.
+        let all = own.filter_map(|ip| Some(describe(ip.parse().ok()?, false, &nodes)));
+        let held = Vec::from_iter(all.filter(|it| it.holders.iter().any(|node| node == name)));
+        let can_move = |it: &FloatingAddress| it.holders.len() + it.standby.len() > 1;
+        if !held.iter().any(can_move) || start.elapsed() > HANDOVER_TIMEOUT {
+            for FloatingAddress { address, .. } in held {
+                context.reporter().warn(&format!(
+                    "node {name} keeps the floating address {address}, because no other node has \
+                     taken it; see `quelea ingress addresses`"
+                ));
+            }
+            return Ok(());
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }
 
 /// Waits until each address has a holder.

@@ -11,7 +11,7 @@ use sched::record::DRAIN;
 use super::{POLL_INTERVAL, set_wish};
 use crate::ops::context::Context;
 use crate::ops::failure::undecided;
-use crate::ops::volumes;
+use crate::ops::{ingress, volumes};
 
 /// After this time a drain explains why pods have not moved.
 const WHY_AFTER: Duration = Duration::from_secs(10);
@@ -20,8 +20,8 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(5);
 /// The longest wait for replacements that are starting.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// Drains a node and waits until only daemons are left, its named volumes have moved, and the pods
-/// that were ready are so again.
+/// Drains a node and waits until only daemons are left, its named volumes and floating addresses
+/// have moved, and the pods that were ready are so again.
 ///
 /// # Errors
 /// Pods remain after the timeout.
@@ -62,6 +62,7 @@ async fn await_drained(
         }
         let late = start.elapsed() > timeout;
         if left.is_empty() && have_volumes_left(context, target, late).await? {
+            ingress::floating::await_handover(context, target).await?;
             let patience = timeout.saturating_sub(start.elapsed()).min(READY_WITHIN);
             return await_replacements(context, serving, patience).await;
         }

@@ -51,6 +51,7 @@ start_clients() {
     rm -f stop
     python3 "$CLONE/tools/tests/flock/routed/clients.py" 10.5.0.1 8000 stop >clients.json &
     clients=$!
+    servers+=("$clients")
     sleep 2
 }
 
@@ -59,6 +60,7 @@ stop_clients() {
     sleep 3
     touch stop
     wait "$clients"
+    unset 'servers[-1]'
     cat clients.json
     jq -e ".answered > 100 and $1" clients.json
 }
