@@ -9,17 +9,19 @@ use gossip::State;
 use records::Grants;
 use storage::volumes::Owner;
 use telemetry::alerts::{
-    APP, BACKUP, CERTIFICATE, CHANGE, CONDITION, COPY, DISK, FILE, Id, KEY, LOSS, NODE, PATH,
-    PUBLISH, REPLICATION, TASK, UPDATE, VOLUME, View,
+    APP, BACKUP, CERTIFICATE, CHANGE, CONDITION, COPY, DISK, FILE, Id, KEY, LIMIT, LOSS, NODE,
+    PATH, PUBLISH, REPLICATION, TASK, UPDATE, VOLUME, View,
 };
 
 use crate::error::ApiError;
 use crate::node::cluster::reports::flapping_event;
 use crate::node::replicas::replication;
-use crate::node::{Cluster, Services, UsedVolume, duty, metrics, path_condition, views};
+use crate::node::{Cluster, Services, UsedVolume, duty, limits, metrics, path_condition, views};
 use crate::state::ServerState;
 
 const CERTIFICATE_DAYS: u64 = 7;
+/// The reached limits that one alert or `quelea why` lists.
+const LIMITS_MAX: usize = 6;
 /// The broken paths that one alert lists.
 const PATHS_MAX: usize = 4;
 /// The conditions that raise [`TASK`].
@@ -141,7 +143,7 @@ pub(crate) async fn observe(
     Ok((shared.core.read(read).await?, details))
 }
 
-/// Lines for `quelea why` about failed runs, and closed ports of an app's nodes.
+/// Lines for `quelea why` about failed runs, reached limits, and closed ports of an app's nodes.
 pub(crate) fn of_app(cluster: &Cluster, namespace: &str, app: &str) -> Vec<String> {
     let pods = || cluster.sched.claims_of(namespace, app, None);
     let mut lines =
@@ -153,6 +155,9 @@ pub(crate) fn of_app(cluster: &Cluster, namespace: &str, app: &str) -> Vec<Strin
     let paths = cluster.sched.broken_paths().iter();
     let paths = paths.filter(|path| pods().any(|pod| path.peer_of(&pod.node).is_some()));
     lines.extend(paths.take(PATHS_MAX).map(|path| path_condition(path, cluster).to_string()));
+    let name = format!("{namespace}/{app}");
+    let reached = limits::reached(cluster).into_iter().filter(|it| it.app == Some(&name));
+    lines.extend(reached.take(LIMITS_MAX).map(|it| it.to_string()));
     lines
 }
 
@@ -189,6 +194,7 @@ fn view(
     add_unreachable(cluster, &mut problems);
     add_expiring_keys(cluster, &mut problems);
     let failing = add_reported(cluster, &mut problems);
+    let limit_observers = add_reached_limits(cluster, &mut problems);
     for (app, reason) in Services::publish_failures(cluster) {
         let summary = format!("a port or host name of {app} is not served\n{reason}");
         problems.insert(id(PUBLISH, &app), summary);
@@ -235,7 +241,7 @@ fn view(
         let node = if is_own { cluster.name() } else { observer(&id, &hosts, cluster)? }.to_owned();
         Some((id, node))
     });
-    let observers = observers.collect();
+    let observers = observers.chain(limit_observers).collect();
     let members = metrics::members(cluster).map(|(name, state)| (name.to_owned(), state.is_live()));
     let (settings, now_ms) = (metrics::settings(cluster), setup::host::wall_ms());
     let silenced = problems.keys().filter(|id| settings.is_silenced(&id.name, &id.subject, now_ms));
@@ -276,6 +282,25 @@ fn add_unreachable(cluster: &Cluster, problems: &mut BTreeMap<Id, String>) {
             summary.extend([&path_condition(path, cluster).to_string(), "\n"]);
         }
     }
+}
+
+/// Adds a problem for each app that has reached a limit, and one for each node's other holders.
+/// Returns the observer of each: a node that reports it, because older builds do not see it.
+fn add_reached_limits(
+    cluster: &Cluster,
+    problems: &mut BTreeMap<Id, String>,
+) -> BTreeMap<Id, String> {
+    let mut reached = limits::reached(cluster);
+    reached.stable_sort_by_key(|it| it.node);
+    let mut observers = BTreeMap::new();
+    for it in reached {
+        observers.entry(id(LIMIT, it.subject())).or_insert_with(|| it.node.to_owned());
+        let summary = problems.entry(id(LIMIT, it.subject())).or_default();
+        if summary.lines().count() < LIMITS_MAX {
+            summary.extend([&it.to_string(), "\n"]);
+        }
+    }
+    observers
 }
 
 /// With a wrong clock, the certificate of the webhook looks invalid.

@@ -16,6 +16,9 @@ groups:
       - alert: TaskFailing
         expr: quelea_task_failing == 1
         for: 5m
+      - alert: LimitReached
+        expr: increase(quelea_limit_refused_total{limit!="dns_cache"}[2m]) > 0
+        for: 5m
       - alert: VolumeCopyFailing
         expr: quelea_node_missed_copies > 0
         for: 5m

@@ -10,7 +10,7 @@ use telemetry::exposition::Exposition;
 use telemetry::forwarder::Source;
 
 use super::volumes::Volumes;
-use super::{Cluster, Images, LocalPods, Network, Outbox, Services};
+use super::{Cluster, Images, Limits, LocalPods, Network, Outbox, Services};
 
 /// A pod of this node.
 pub(crate) struct PodState {
@@ -147,13 +147,14 @@ pub(super) fn publish_alerts(
     }
 }
 
-/// The counters of gossip, overlay, DNS and the core thread.
+/// The counters of gossip, overlay, DNS, limits and the core thread.
 pub(crate) fn counters(
     cluster: &Cluster,
     network: &Network,
     images: &Images,
     services: &Services,
     outbox: &Outbox,
+    limits: &Limits,
 ) -> Exposition {
     // No `..`: a new counter does not compile until it is exported.
     let gossip::Stats { accepted, refused, sent: frames, health, delay_us, records } =
@@ -232,6 +233,7 @@ pub(crate) fn counters(
     for (reason, value) in &overlay.drops {
         out.sample(&[("reason", reason.name())], *value);
     }
+    limits.export(&mut out);
     out.family("nodes", "Members of the flock, as this node sees them.");
     for state in
         [gossip::State::Alive, gossip::State::Suspect, gossip::State::Dead, gossip::State::Left]

@@ -13,6 +13,7 @@
 //! | `Sites` | the other sites: this node as a gateway, their names and routes |
 //! | `Backups` | the task that needs the pod with restic |
 //! | `Releases` | the releases and leases of the flock |
+//! | `Limits` | how full the limits are that pods and clients share, and who fills them |
 //! | [`Machine`] | PID 1 or systemd, cordon and drain, shutdown |
 //!
 //! A part changes only itself. It reads other parts through shared references, and asks for
@@ -32,6 +33,7 @@ mod dispatch;
 pub(crate) mod duty;
 mod error;
 pub(crate) mod images;
+pub(crate) mod limits;
 mod machine;
 pub(crate) mod metrics;
 mod network;
@@ -75,6 +77,7 @@ pub(crate) use self::cluster::storage::StorageError;
 pub(crate) use self::conditions::cgroup_condition;
 pub(crate) use self::error::{Error, TransferError};
 pub(crate) use self::images::Images;
+pub(crate) use self::limits::Limits;
 pub(crate) use self::machine::BootReport;
 pub use self::machine::Machine;
 pub(crate) use self::network::Network;
@@ -154,6 +157,7 @@ pub struct Node {
     sites: Sites,
     backups: Backups,
     releases: Releases,
+    limits: Limits,
     machine: Machine,
     out: Outbox,
 }
@@ -175,7 +179,7 @@ macro_rules! parts {
 
 parts!(cluster: Cluster, network: Network, pods: LocalPods, images: Images, volumes: Volumes);
 parts!(services: Services, sites: Sites, machine: Machine, out: Outbox, backups: Backups);
-parts!(releases: Releases);
+parts!(releases: Releases, limits: Limits);
 
 /// A read-only function of the parts that its parameters name, such as
 /// `|pods: &LocalPods, cluster: &Cluster| …`.
@@ -193,7 +197,7 @@ macro_rules! queries {
     )*};
 }
 
-queries!((A)(A, B)(A, B, C)(A, B, C, D)(A, B, C, D, E));
+queries!((A)(A, B)(A, B, C)(A, B, C, D)(A, B, C, D, E)(A, B, C, D, E, G));
 
 /// Sends an answer; the caller may have gone away.
 fn reply<T>(to: oneshot::Sender<T>, value: T) {
@@ -230,6 +234,7 @@ impl Node {
             sites: Sites::default(),
             backups: Backups::default(),
             releases: Releases::default(),
+            limits: Limits::default(),
             replicas,
             cluster,
             machine,
@@ -319,6 +324,7 @@ impl Node {
             images.tick(now_us, cluster, out);
         }
         usage.tick(now_us, pods, cluster, out);
+        self.limits.tick(cluster, network, pods, &self.services, out);
         pods.check_storage(now_us, out);
         self::pods::changed_files::check(pods, out);
         self::pods::one_off::end_without_client(pods, now_us, cluster, out);

@@ -178,8 +178,13 @@ impl Outbox {
 
     /// Adds a condition beside others of its reason, with an event the first time.
     pub(super) fn add_condition(&mut self, condition: Condition) {
+        self.add_condition_about(format!("node/{}", self.node), condition);
+    }
+
+    /// Like [`Self::add_condition`], with another subject for the event.
+    pub(super) fn add_condition_about(&mut self, about: String, condition: Condition) {
         if self.conditions.insert((condition.reason(), condition.to_string())) {
-            self.event(format!("node/{}", self.node), condition);
+            self.event(about, condition);
             self.republish();
         }
     }

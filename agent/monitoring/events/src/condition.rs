@@ -228,6 +228,10 @@ Condition, ConditionReason, Impact;
     TaskStuck: Limitation { task: String }
         = "the background task {task} is stuck; check the node's disks and network mounts, or \
            restart the agent";
+    /// A pod, an app or a client fills one of the node's [shared limits](limits.md). The alert of
+    /// the same name fires. Clears a minute after the last refusal.
+    LimitReached: Limitation { limit: String, holder: String, effect: String, advice: String }
+        = "{holder} has reached the limit {limit}: {effect}; {advice}";
     /// No live node matches the `nodes` or `address` of a published port. It is shown only by
     /// `quelea status`, and clears when a node matches.
     PortUnpublished: Limitation { app: String, error: String } = "{app}: {error}";

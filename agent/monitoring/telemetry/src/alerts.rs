@@ -31,14 +31,16 @@ pub const CONDITION: &str = "NodeUnhealthy";
 pub const COPY: &str = "VolumeCopyFailing";
 pub const DISK: &str = "DiskFilling";
 pub const FILE: &str = "MountedFileChanged";
+pub const LIMIT: &str = "LimitReached";
 pub const VOLUME: &str = "VolumeFilling";
-pub const NAMES: [&str; 17] = [
+pub const NAMES: [&str; 18] = [
     APP,
     BACKUP,
     CERTIFICATE,
     CHANGE,
     DISK,
     FILE,
+    LIMIT,
     NODE,
     CONDITION,
     KEY,

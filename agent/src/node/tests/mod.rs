@@ -5,6 +5,7 @@ mod commands;
 mod images;
 mod invites;
 mod layers;
+mod limits;
 mod machine;
 mod memory;
 mod moves;
