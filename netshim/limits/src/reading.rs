@@ -14,8 +14,6 @@ pub enum Holder {
     Port { port: SocketAddrV4, client: Option<IpAddr> },
     /// An app, as `NAMESPACE/APP`.
     App(String),
-    /// A local pod, by the id of its claim.
-    Claim(String),
 }
 
 /// The state of one limit.

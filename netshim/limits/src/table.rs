@@ -74,3 +74,17 @@ impl Limit {
         self.row()[2]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_limit_is_in_the_manual_and_its_texts_name_no_app() {
+        let page = include_str!("../../../docs/reference/limits.md");
+        for limit in Limit::ALL {
+            assert!(page.contains(&format!("\n| `{}` |", limit.name())), "{limit:?}");
+            assert!(!limit.row().concat().contains('/'), "{limit:?}");
+        }
+    }
+}

@@ -29,8 +29,8 @@ pub(super) fn describe(
             let client = client.map(|ip| format!("client {ip} of ")).unwrap_or_default();
             Subject { text: format!("{client}port {} of {text}", port.port()), app }
         }),
+        Holder::App(app) if app.is_empty() => Subject::default(),
         Holder::App(app) => of_app("app", app.clone()),
-        Holder::Claim(claim) => pods.get(claim).map(of_pod).unwrap_or_default(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Turns the readings of limits into totals for metrics, and into reports that change rarely. No IO.
+//! Turns the readings of limits into totals for metrics, and into stable reports. No IO.
 
 use compact::BTreeMap;
 use limits::{Holder, Limit, Reading};
