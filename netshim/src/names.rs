@@ -25,6 +25,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 mod backlog;
+mod connections;
 pub mod directory;
 mod forward;
 pub(crate) mod fuzz;

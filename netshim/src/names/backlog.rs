@@ -6,12 +6,16 @@ use std::net::{IpAddr, SocketAddr};
 use compact::BTreeMap;
 
 /// The memory of all queues. One pod gets half of it, which holds about 3,500 usual queries.
-const BYTES_MAX: usize = 1 << 20;
+pub(super) const BYTES_MAX: usize = 1 << 20;
+/// A pod may always have this fraction (1/n) of a limit. With 250 pods a limit can so grow to nine
+/// times its size.
+const RESERVED_PART: usize = 32;
 
 /// Whether a pod may take more of something of which it has `own`, and all pods `total`. Each gets
-/// at most half of what the others leave, so there is room for one that comes later.
+/// at most half of what the others leave, so there is room for one that comes later. Its reserved
+/// part serves it when several others have left next to nothing.
 pub(super) fn has_share(own: usize, total: usize, max: usize) -> bool {
-    own + total < max
+    own + total < max || own < max / RESERVED_PART
 }
 
 /// A socket of a pod.
@@ -52,6 +56,10 @@ pub(super) struct Backlog {
 impl Backlog {
     pub(super) fn has(&self, pod: IpAddr) -> bool {
         self.queues.contains_key(&pod)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Returns `false` if the pod has its share.

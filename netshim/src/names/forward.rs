@@ -19,19 +19,21 @@
 //! the host.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 
 use abi::dns::{self, Query, Rcode, UDP_MAX_BYTES};
 use abi::resolv::SERVERS_MAX;
 use compact::BTreeMap;
+use limits::{FairTable, Holder, Limit, Owner, Reading};
 
-use super::backlog::{Backlog, Client, Request, has_share};
+use super::backlog::{self, Backlog, Client, Request, has_share};
 
 /// The limit on queries in flight; further ones are queued. One pod gets half of them, which is
 /// below the 150 at which dnsmasq refuses queries.
 pub(super) const PENDING_MAX: usize = 256;
 /// The limit on clients that wait for those queries; further ones are queued too.
 const WAITING_MAX: usize = 2_048;
-/// The cache size. The entry that expires first is evicted.
+/// The cache size. The pod that has added most loses its oldest entry.
 pub(super) const CACHE_MAX: usize = 512;
 /// The cap on a cached answer's TTL.
 const TTL_S_MAX: u32 = 300;
@@ -58,6 +60,8 @@ struct Waiter {
 
 #[derive(Debug)]
 struct PendingQuery {
+    /// The pod that asked first.
+    pod: IpAddr,
     /// The query as clients sent it, except for the id.
     client_query: Vec<u8>,
     /// The query as it is sent upstream.
@@ -80,6 +84,8 @@ struct PendingQuery {
 
 #[derive(Debug)]
 struct CacheEntry {
+    /// Its id in [`Forwarder::cache_owners`].
+    id: u64,
     answer: Vec<u8>,
     /// The offsets of its TTL fields.
     ttl_offsets: Vec<usize>,
@@ -120,19 +126,50 @@ impl Upstreams {
 }
 
 /// The queries in flight and the cache.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Forwarder {
     pending: BTreeMap<u64, PendingQuery>,
     /// Keyed by the client's query.
     cache: HashMap<Vec<u8>, CacheEntry>,
+    /// The keys of the cache, each counted for the pod that has added it.
+    cache_owners: FairTable<Vec<u8>>,
     backlog: Backlog,
+    /// The queries that have timed out in the backlog.
+    timeouts: Reading,
+    /// The queries that have found no room in the backlog.
+    overflows: Reading,
     tokens: u64,
     upstreams: Upstreams,
     /// The upstream that last won a race. Queued queries have no time for a silent one before it.
     quickest: usize,
 }
 
+impl Default for Forwarder {
+    fn default() -> Self {
+        Self {
+            pending: BTreeMap::new(),
+            cache: HashMap::new(),
+            cache_owners: FairTable::new(Limit::DnsCache, CACHE_MAX),
+            backlog: Backlog::default(),
+            timeouts: Reading::new(Limit::DnsQueries, PENDING_MAX),
+            overflows: Reading::new(Limit::DnsBacklog, backlog::BYTES_MAX),
+            tokens: 0,
+            upstreams: Upstreams::default(),
+            quickest: 0,
+        }
+    }
+}
+
 impl Forwarder {
+    pub(super) fn readings(&self) -> [Reading; 3] {
+        let active = self.pending.values().filter(|it| !it.waiting.is_empty()).count();
+        [
+            Reading { used: active as u64, ..self.timeouts.clone() },
+            Reading { used: self.backlog.bytes() as u64, ..self.overflows.clone() },
+            self.cache_owners.reading(),
+        ]
+    }
+
     /// Forwards a query. `id` must be random, or an attacker could spoof the answer. `search` holds
     /// the domains for a short name.
     pub(super) fn forward(
@@ -152,6 +189,7 @@ impl Forwarder {
         let is_next = !self.backlog.has(client.addr.ip());
         if !(is_next && self.admit(now_us, &request, resolvers, out) || self.backlog.push(request))
         {
+            self.overflows.refuse(Holder::Address(client.addr.ip()));
             out.push(Action::Reply(client, failed(bytes)));
         }
     }
@@ -180,6 +218,9 @@ impl Forwarder {
         let Request { client, query: ref bytes, id, ref search, until_us } = *request;
         let Some((own_id, question)) = bytes.split_first_chunk::<2>() else { return true };
         if resolvers == 0 || until_us <= now_us {
+            if resolvers > 0 {
+                self.timeouts.refuse(Holder::Address(client.addr.ip()));
+            }
             out.push(Action::Reply(client, failed(bytes)));
             return true;
         }
@@ -202,6 +243,7 @@ impl Forwarder {
             return true;
         }
         let mut pending = PendingQuery {
+            pod: client.addr.ip(),
             client_query: bytes.clone(),
             query: Vec::new(),
             search: search.as_ref().map(|domains| domains.iter().rev().cloned().collect()),
@@ -287,7 +329,8 @@ impl Forwarder {
             },
         };
         if let Some(pending) = self.pending.remove(&token) {
-            self.cache_answer(now_us, &pending.client_query, &answer, pending.search.is_some());
+            let query = (pending.pod, pending.client_query.as_slice());
+            self.cache_answer(now_us, query, &answer, pending.search.is_some());
             pending.reply_to_all(&answer, out);
         }
         out.push(Action::Close(token));
@@ -355,6 +398,7 @@ impl Forwarder {
         let (id, question) = query.split_first_chunk::<2>()?;
         let entry = self.cache.get(question)?;
         if entry.until_us <= now_us {
+            self.cache_owners.remove(entry.id);
             self.cache.remove(question);
             return None;
         }
@@ -370,7 +414,13 @@ impl Forwarder {
         Some(answer)
     }
 
-    fn cache_answer(&mut self, now_us: u64, query: &[u8], answer: &[u8], short: bool) {
+    fn cache_answer(
+        &mut self,
+        now_us: u64,
+        (pod, query): (IpAddr, &[u8]),
+        answer: &[u8],
+        short: bool,
+    ) {
         let (Some(question), Some(flags)) = (query.get(2..), answer.get(2..8)) else { return };
         let (cut, code) = (flags.first().is_some_and(|f| f & 2 != 0), flags.get(1).map(|f| f & 15));
         let nothing = code == Some(Rcode::NxDomain as u8) || flags.ends_with(&[0, 0]);
@@ -383,18 +433,22 @@ impl Forwarder {
         if ttl == 0 || ttl_offsets.is_empty() && !short {
             return;
         }
+        if let Some(old) = self.cache.remove(question) {
+            self.cache_owners.remove(old.id);
+        }
         if self.cache.len() >= CACHE_MAX {
-            self.cache.retain(|_, entry| entry.until_us > now_us);
-            let first = self.cache.iter().min_by_key(|(_, entry)| entry.until_us);
-            if let Some(first) = first.map(|(question, _)| question.clone())
-                && self.cache.len() >= CACHE_MAX
-            {
-                self.cache.remove(&first);
+            for (_, expired) in self.cache.extract_if(|_, entry| entry.until_us <= now_us) {
+                self.cache_owners.remove(expired.id);
             }
         }
-        let until_us = now_us + u64::from(ttl) * 1_000_000;
-        let entry = CacheEntry { answer: answer.to_vec(), ttl_offsets, since_us: now_us, until_us };
+        let (id, evicted) =
+            self.cache_owners.insert(Owner::new(None, pod), question.to_vec(), |_| false);
+        let (answer, until_us) = (answer.to_vec(), now_us + u64::from(ttl) * 1_000_000);
+        let entry = CacheEntry { id, answer, ttl_offsets, since_us: now_us, until_us };
         self.cache.insert(question.to_vec(), entry);
+        if let Some(evicted) = evicted {
+            self.cache.remove(&evicted);
+        }
     }
 }
 
@@ -702,7 +756,12 @@ mod tests {
         assert_eq!(rig.0.next_deadline(), None);
         for n in 0..2_000u16 {
             let bytes = build_query(n, &format!("m{n}.example.org"), A, None);
-            rig.0.cache_answer(0, &bytes, &reply(&bytes, 60 + u32::from(n)), false);
+            rig.0.cache_answer(
+                0,
+                (client(2).addr.ip(), &bytes),
+                &reply(&bytes, 60 + u32::from(n)),
+                false,
+            );
         }
         assert_eq!(rig.0.cache.len(), CACHE_MAX);
     }
@@ -741,14 +800,46 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_flood_leave_room_for_another() {
+    fn pods_that_flood_are_reported_and_leave_room_for_another() {
         let mut rig = Rig(Forwarder::default(), 1);
-        for pod in 2..7 {
+        for pod in 2..22 {
             let query = |n| build_query(n, &format!("n{n}.p{pod}.example.org"), A, None);
-            (0..5_000).for_each(|n| drop(rig.forward(0, pod, &query(n))));
-            let refusal = Action::Reply(client(pod), failed(&query(5_000)));
-            assert_eq!(rig.forward(0, pod, &query(5_000)), [refusal]);
+            let is_refused = |n| {
+                rig.forward(0, pod, &query(n)) == [Action::Reply(client(pod), failed(&query(n)))]
+            };
+            assert!((0..5_000).any(is_refused));
         }
-        sent(&rig.forward(0, 9, &build_query(1, "example.org", A, None)));
+        let flooder = Some(Holder::Address(client(21).addr.ip()));
+        let [queries, backlog, _] = rig.0.readings();
+        assert!(queries.used >= queries.max && backlog.used >= backlog.max);
+        assert_eq!((backlog.refused, backlog.holder), (20, flooder));
+
+        // The neighbour's first queries start at once, and its others wait.
+        let query = |n| build_query(n, &format!("n{n}.example.org"), A, None);
+        (0..8).for_each(|n| drop(sent(&rig.forward(S, 99, &query(n)))));
+        (8..100).for_each(|n| assert_eq!(rig.forward(S, 99, &query(n)), []));
+
+        rig.0.timer(CLIENT_TIMEOUT_US, 1, &mut Vec::new());
+        rig.0.admit_queued(CLIENT_TIMEOUT_US, 1, &mut Vec::new());
+        let [queries, backlog, _] = rig.0.readings();
+        assert_eq!((queries.used, backlog.used), (100, 0));
+        assert!(queries.refused > 0);
+        assert_ne!(queries.holder, Some(Holder::Address(client(99).addr.ip())));
+        let again = rig.forward(CLIENT_TIMEOUT_US, 2, &query(100));
+        assert!(matches!(again.last(), Some(Action::Send { .. })), "{again:?}");
+    }
+
+    #[test]
+    fn a_pod_that_fills_the_cache_evicts_only_its_own_answers() {
+        let mut forwarder = Forwarder::default();
+        let query = |n: u16| build_query(n, &format!("n{n}.example.org"), A, None);
+        for n in 0..2_000 {
+            let (pod, ttl) = if n < 100 { (2, 10) } else { (3, 300) };
+            let pod = client(pod).addr.ip();
+            forwarder.cache_answer(0, (pod, &query(n)), &reply(&query(n), ttl), false);
+        }
+        assert!((0..100).chain([1_999]).all(|n| forwarder.cached(S, &query(n)).is_some()));
+        let [.., cache] = forwarder.readings();
+        assert_eq!((cache.used, cache.refused), (512, 2_000 - 512));
     }
 }

@@ -7,18 +7,20 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use abi::dns::{self, Query, Rcode, RecordData};
 use abi::resolv::{ResolvConf, SERVERS_MAX};
 use compact::BTreeMap;
+use limits::Reading;
 use mio::net::{TcpListener, UdpSocket};
 use mio::{Events, Interest, Poll, Token, Waker};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::backlog::{Client, has_share};
+use super::backlog::Client;
+use super::connections::Connections;
 use super::directory::Resolution;
 use super::forward::{Action, CLIENT_TIMEOUT_US, Forwarder, PENDING_MAX, failed, refused};
 use super::resolvers::HostResolvers;
@@ -37,8 +39,6 @@ const UPSTREAM: usize = 16;
 const EVENTS_MAX: usize = 128;
 /// The most queries read from one socket per turn.
 const BUDGET: usize = 64;
-/// Further TCP connections are closed. One pod gets half of them.
-const CONNECTIONS_MAX: usize = 64;
 /// The idle timeout of a TCP connection.
 const IDLE: Duration = Duration::from_secs(5);
 const STACK_BYTES: usize = 256 << 10;
@@ -58,6 +58,13 @@ struct Counts {
     questions: AtomicU64,
     outside: AtomicU64,
     failed: AtomicU64,
+    /// The forwarder's limits after the latest turn.
+    forwarder: Mutex<Option<[Reading; 3]>>,
+    connections: Mutex<Connections>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The DNS server's counters since its start.
@@ -117,7 +124,6 @@ impl Server {
             forwarder: Forwarder::default(),
             sockets: BTreeMap::new(),
             host: HostResolvers::default(),
-            connections: Vec::new(),
             random: SystemRandom::new(),
         };
         let thread = std::thread::Builder::new()
@@ -129,9 +135,15 @@ impl Server {
     }
 
     pub fn stats(&self) -> Stats {
-        let Counts { questions, outside, failed } = &*self.stats;
+        let Counts { questions, outside, failed, .. } = &*self.stats;
         let [questions, outside, failed] = [questions, outside, failed].map(|c| c.load(Relaxed));
         Stats { questions, outside, failed }
+    }
+
+    /// The readings of the limits that pods share.
+    pub fn limits(&self) -> impl Iterator<Item = Reading> + use<> {
+        let forwarder = lock(&self.stats.forwarder).clone();
+        forwarder.into_iter().flatten().chain([lock(&self.stats.connections).reading()])
     }
 }
 
@@ -157,8 +169,6 @@ struct Loop {
     /// One socket per forwarded query and upstream, so that a spoofer must guess the port.
     sockets: BTreeMap<(u64, usize), UdpSocket>,
     host: HostResolvers,
-    /// The client of each TCP connection, which the connection's thread holds.
-    connections: Vec<Weak<IpAddr>>,
     random: SystemRandom,
 }
 
@@ -172,6 +182,8 @@ impl Loop {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut more = [false; 2];
         while self.stop.load(Relaxed) == 0 {
+            let readings = self.forwarder.readings();
+            *lock(&self.stats.forwarder) = Some(readings);
             let due = self.forwarder.next_deadline();
             let due = due.map(|at| Duration::from_micros(at.saturating_sub(self.now_us())));
             let timeout = if more.contains(&true) { Some(Duration::ZERO) } else { due };
@@ -346,13 +358,7 @@ impl Loop {
 
     fn accept(&mut self) {
         while let Ok((stream, from)) = self.tcp.accept() {
-            let client = Arc::new(from.ip());
-            self.connections.retain(|other| other.strong_count() > 0);
-            let own = self.connections.iter().filter_map(Weak::upgrade).filter(|it| *it == client);
-            if !has_share(own.count(), self.connections.len(), CONNECTIONS_MAX) {
-                continue;
-            }
-            self.connections.push(Arc::downgrade(&client));
+            let Some(client) = lock(&self.stats.connections).admit(from.ip()) else { continue };
             let (shelf, resolvers) = (self.shelf.clone(), self.host.get().clone());
             let thread = std::thread::Builder::new().name("names-tcp".into());
             let serve = move || drop(serve_tcp(stream.into(), *client, &shelf, &resolvers));
