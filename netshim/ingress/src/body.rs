@@ -13,6 +13,7 @@ use hyper::{Request, StatusCode};
 use tokio::sync::mpsc;
 use tokio::time::Sleep;
 
+use crate::admission::OpenRequest;
 use crate::compress::Gzip;
 use crate::connection::{BusyGuard, Client};
 use crate::counters::Meter;
@@ -143,6 +144,7 @@ impl Body for Upload {
 /// What a request holds until its response has ended.
 #[derive(Default)]
 pub(crate) struct Resources {
+    pub(crate) _request: Option<OpenRequest>,
     pub(crate) gate: Option<Gate>,
     /// Its place on a shared HTTP/2 connection.
     pub(crate) stream: Option<Arc<()>>,

@@ -1,7 +1,7 @@
 //! One client connection: PROXY header, TLS handshake, HTTP, and the timeouts of each.
 
 use std::net::IpAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
@@ -16,7 +16,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 
-use crate::server::{Permit, ProcessState};
+use crate::admission::Permit;
+use crate::server::ProcessState;
 use crate::streams::Stream;
 use crate::tls::{ACME_TLS, Identity};
 use crate::upstream::Pool;
@@ -60,7 +61,7 @@ pub(crate) struct Client {
     /// Requests waiting for a replica. That time does not count as client idleness.
     waiting: AtomicU32,
     progress: AtomicBool,
-    _permit: Permit,
+    pub(crate) permit: Permit,
 }
 
 /// Suspends the connection's idle timeout while a replica is working.
@@ -106,11 +107,16 @@ pub(crate) async fn serve(stream: TcpStream, peer: IpAddr, server: Server, permi
     let _ = sockopt::set_tcp_keepidle(&stream, share(4));
     let _ = sockopt::set_tcp_keepintvl(&stream, share(12));
     let _ = sockopt::set_socket_keepalive(&stream, true);
-    match Box::pin(handshake(stream, peer, server, permit)).await {
-        Some((io, client, true)) => Box::pin(serve_http2(io, client, client_timeout)).await,
-        Some((io, client, false)) => Box::pin(serve_http1(io, client, client_timeout)).await,
-        None => {}
-    }
+    let mut eviction = permit.eviction();
+    let handshake = Box::pin(handshake(stream, peer, server, permit));
+    let Some(Some((io, client, http2))) = eviction.guard(handshake).await else {
+        return;
+    };
+    let serving: Pin<Box<dyn Future<Output = ()> + Send>> = match http2 {
+        true => Box::pin(serve_http2(io, client, client_timeout)),
+        false => Box::pin(serve_http1(io, client, client_timeout)),
+    };
+    eviction.guard(serving).await;
 }
 
 /// Also returns whether the client speaks HTTP/2.
@@ -129,8 +135,8 @@ async fn handshake(
     };
     let (ip, (sni, identity, is_uploading, waiting, progress)) =
         (ip.to_canonical(), Default::default());
-    let _permit = permit.of_client(ip)?;
-    let mut client = Client { ip, server, sni, identity, is_uploading, waiting, progress, _permit };
+    let permit = permit.of_client(ip)?;
+    let mut client = Client { ip, server, sni, identity, is_uploading, waiting, progress, permit };
     let is_uploading = client.is_uploading.clone();
     if !client.server.https {
         drop(snapshot);

@@ -1,4 +1,5 @@
-//! Traffic per app, in a file that the agent and its ingress processes map.
+//! Traffic per app and the state of the limits, in a file that the agent and its ingress processes
+//! map.
 //!
 //! The agent assigns slots; the processes only add. The file outlives both.
 
@@ -9,13 +10,23 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::sys::SlotMap;
+use limits::Reading;
+
+use crate::gauges::{Gauge, LIMITS};
+use crate::sys::Mapping;
 
 /// Further apps are served but not counted.
 const SLOTS_MAX: usize = 4096;
 /// Upper bounds of the latency buckets; one more bucket has none.
 pub const LATENCY_BOUNDS_MS: [u64; 12] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10_000];
-pub const FILE_BYTES: usize = SLOTS_MAX * size_of::<Slot>();
+pub const FILE_BYTES: usize = size_of::<Layout>();
+
+/// The file. It only grows at its end, so an older build maps a part of it.
+#[repr(C)]
+pub(crate) struct Layout {
+    slots: [Slot; SLOTS_MAX],
+    gauges: [Gauge; LIMITS.len()],
+}
 
 /// One app's counters. Different builds share this layout, so new counters must use spare words.
 #[derive(Debug)]
@@ -39,7 +50,7 @@ pub struct Slot {
 
 /// The mapped file.
 #[derive(Debug)]
-pub struct Counters(SlotMap);
+pub struct Counters(Mapping);
 
 impl Counters {
     /// Maps a file of [`FILE_BYTES`].
@@ -47,17 +58,31 @@ impl Counters {
     /// # Errors
     /// That of mmap(2).
     pub fn map(file: &File) -> io::Result<Self> {
-        SlotMap::new(file, FILE_BYTES).map(Self)
+        Mapping::new(file).map(Self)
     }
 
     #[must_use]
     pub fn slot(&self, index: usize) -> Option<&Slot> {
-        self.0.slots().get(index)
+        self.0.get().slots.get(index)
+    }
+
+    /// The limits as a process has last written them, which it does every second.
+    pub fn limits(&self) -> impl Iterator<Item = Reading> {
+        self.gauges().iter().zip(LIMITS).filter_map(|(gauge, limit)| gauge.read(limit))
+    }
+
+    /// Forgets the refusals so far, which an earlier agent has reported.
+    pub fn reset_limits(&self) {
+        self.gauges().iter().for_each(Gauge::reset);
+    }
+
+    pub(crate) fn gauges(&self) -> &[Gauge; LIMITS.len()] {
+        &self.0.get().gauges
     }
 
     /// The slot of `owner`, which is not 0. A new owner takes over a slot that is not `in_use`.
     pub fn assign(&self, owner: u64, in_use: impl Fn(u64) -> bool) -> Option<usize> {
-        let owners = || self.0.slots().iter().map(|slot| slot.owner.load(Relaxed));
+        let owners = || self.0.get().slots.iter().map(|slot| slot.owner.load(Relaxed));
         owners().take_while(|other| *other != 0).position(|other| other == owner).or_else(|| {
             let index = owners().position(|other| !in_use(other))?;
             let slot = self.slot(index)?;

@@ -10,18 +10,22 @@
 //!   rewriting. All are without IO.
 //! - [`options`]: what else a route does; `guards`: who may pass.
 //! - [`wire`]: the control protocol; [`control`]: the agent's client for it.
-//! - [`counters`]: traffic per app, in shared memory.
+//! - `admission`: the limits on connections and requests.
+//! - [`counters`]: traffic per app and the state of the limits, in shared memory.
 //! - [`server`]: the process. It outlives the agent, and hands its sockets to the next build.
 //!
 //! An app's service address leads to its ready replicas. `netshim::service` picks one per
 //! connection.
 
+mod admission;
 mod body;
 mod compress;
 mod connection;
 pub mod control;
 pub mod counters;
 mod debug_log;
+mod gates;
+mod gauges;
 mod guards;
 mod headers;
 pub mod options;
@@ -39,4 +43,5 @@ mod tls;
 mod upstream;
 pub mod wire;
 
+pub use admission::Sizes;
 pub use guards::basic_auth::{UsersError, check_users};

@@ -106,11 +106,3 @@ pub fn contains(ranges: &[Range], ip: IpAddr) -> bool {
         common_bits >= (*len).into()
     })
 }
-
-/// What counts as one client for limits: an IPv4 address, or an IPv6 /64.
-pub(crate) fn client_network(ip: IpAddr) -> IpAddr {
-    match ip {
-        IpAddr::V4(_) => ip,
-        IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
-    }
-}

@@ -1,6 +1,7 @@
 //! One request: route, resources, forwarding.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
@@ -13,6 +14,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 
+use crate::admission::OpenRequest;
 use crate::body::{Download, Resources, Upload};
 use crate::compress::{self, Gzip};
 use crate::connection::Client;
@@ -108,6 +110,7 @@ impl Exchange<'_> {
             *request.uri_mut() = rewrite::with_path(request.uri(), path)?;
         }
         self.route = Some(route);
+        let open = client.permit.open_request(route.to);
         self.meter = Meter(client.server.shared.counters.get().cloned().zip(route.slot));
         let is_trusted = |ip| {
             contains(&snapshot.trusted_proxies, ip) || contains(&route.options.trusted_proxies, ip)
@@ -120,7 +123,8 @@ impl Exchange<'_> {
         }
         let certificate = guards::admit(client, origin, route, &host)?;
         if let Some(users) = &route.options.guards.basic_auth {
-            Box::pin(client.server.shared.passwords.check(users, request.headers())).await?;
+            let passwords = &client.server.shared.passwords;
+            Box::pin(passwords.check(users, request.headers(), (route.to, origin.ip))).await?;
         }
         let upgrade = headers::upgrade(request.version(), request.headers());
         let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
@@ -131,7 +135,8 @@ impl Exchange<'_> {
             match Box::pin(forward_auth::ask(pool, auth, origin, &mut head, cookies)).await? {
                 Decision::Pass => {}
                 Decision::Deny(answer) => {
-                    return Ok(self.relay(answer, Resources::default(), None));
+                    let resources = Resources { _request: Some(open), ..Resources::default() };
+                    return Ok(self.relay(answer, resources, None));
                 }
                 Decision::SignIn(location) => return pages::redirect(302, location).map(own),
             }
@@ -142,7 +147,7 @@ impl Exchange<'_> {
         if snapshot.routes.routes_by_path(&host) || route.options.rewrite.is_some() {
             headers::strip_path_overrides(&mut head.headers);
         }
-        self.forward((route, origin, host), (head, body), upgrade).await
+        self.forward((route, origin, host), (head, body), upgrade, open).await
     }
 
     /// Sends a request that has passed all guards to a replica.
@@ -151,6 +156,7 @@ impl Exchange<'_> {
         (route, origin, host): (&Route, Origin, String),
         (mut head, body): (Parts, Incoming),
         upgrade: Option<(HeaderValue, OnUpgrade)>,
+        open: OpenRequest,
     ) -> Result<Reply, Page> {
         let (options, pool) = (&route.options, &self.client.server.pool);
         let limit = route.body_bytes_max.unwrap_or(u64::MAX);
@@ -167,7 +173,7 @@ impl Exchange<'_> {
             .compress
             .then(|| head.method != Method::HEAD && compress::is_accepted(&head.headers));
         rewrite::for_replica(&mut head, &body, route, http2)?;
-        let mut resources = Resources::default();
+        let mut resources = Resources { _request: Some(open), ..Resources::default() };
         if route.scales_to_zero {
             Box::pin(pool.await_replica(&target, http2, &self.meter)).await?;
             resources.activity = Some(self.meter.keep_active());
@@ -231,10 +237,11 @@ fn own(response: Response<Full<Bytes>>) -> Reply {
 }
 
 /// Holds the client and the resources, so that it counts as a connection and as use of the app.
-async fn tunnel([client, replica]: [OnUpgrade; 2], _held: (Arc<Client>, Resources), meter: Meter) {
+async fn tunnel([client, replica]: [OnUpgrade; 2], held: (Arc<Client>, Resources), meter: Meter) {
     let (Ok(client), Ok(replica)) = (client.await, replica.await) else { return };
     let (mut client, mut replica) = (TokioIo::new(client), TokioIo::new(replica));
-    if let Ok((received, sent)) = tokio::io::copy_bidirectional(&mut client, &mut replica).await {
+    let copy = pin!(tokio::io::copy_bidirectional(&mut client, &mut replica));
+    if let Some(Ok((received, sent))) = held.0.permit.eviction().guard(copy).await {
         meter.received(received);
         meter.sent(sent);
     }

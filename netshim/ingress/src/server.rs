@@ -1,38 +1,34 @@
 //! The ingress process: worker threads that serve requests, and a main thread on the control
 //! socket.
 
-use std::collections::HashMap;
 use std::io;
-use std::net::IpAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::admission::{Admission, Sizes};
 use crate::connection::{self, Server};
 use crate::counters::Counters;
 use crate::debug_log;
+use crate::gauges::LIMITS;
 use crate::guards::basic_auth::Passwords;
 use crate::guards::rate_limit::Rates;
-use crate::options::{Range, client_network};
+use crate::options::Range;
 use crate::routes::Table;
 use crate::tls::Configs;
 use crate::upstream::Pool;
 use crate::wire::{self, Command, Reply, Setup};
 
-/// Connection limits, in total and per client address. Further connections are closed.
-const CONNECTIONS_MAX: u64 = 16_384;
-const CLIENT_CONNECTIONS_MAX: u32 = 1_024;
 /// The default of [`Setup::client_timeout_ms`].
 const CLIENT_TIMEOUT_MS: u64 = 60_000;
 /// The pause after a failed accept, for example when out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The interval for closing idle upstream connections.
+/// The interval for closing idle upstream connections, and for writing the state of the limits.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// The drain timeout after a new process has taken over.
 const RETIRE_MAX: Duration = Duration::from_secs(3600);
@@ -66,15 +62,12 @@ impl Snapshot {
 }
 
 /// State shared by all worker threads.
-#[derive(Default)]
 pub(crate) struct ProcessState {
     snapshot: RwLock<Arc<Snapshot>>,
     pub(crate) counters: OnceLock<Arc<Counters>>,
     pub(crate) rates: Rates,
     pub(crate) passwords: Passwords,
-    connections: AtomicU64,
-    /// Connections by client.
-    clients: Mutex<HashMap<IpAddr, u32>>,
+    admission: Arc<Admission>,
 }
 
 impl ProcessState {
@@ -82,41 +75,13 @@ impl ProcessState {
         self.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn permit(self: &Arc<Self>) -> Option<Permit> {
-        let before = self.connections.fetch_add(1, Ordering::Relaxed);
-        let permit = Permit { shared: self.clone(), client: None };
-        (before < CONNECTIONS_MAX).then_some(permit)
-    }
-}
-
-/// Counts a connection against the limits until it is dropped.
-pub(crate) struct Permit {
-    shared: Arc<ProcessState>,
-    client: Option<IpAddr>,
-}
-
-impl Permit {
-    /// Counts it for a client, too; `None` at that client's limit. In IPv6 a client is a /64.
-    pub(crate) fn of_client(mut self, client: IpAddr) -> Option<Self> {
-        let client = client_network(client);
-        let mut clients = self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = *clients.entry(client).and_modify(|count| *count += 1).or_insert(1);
-        drop(clients);
-        self.client = Some(client);
-        (count <= CLIENT_CONNECTIONS_MAX).then_some(self)
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.shared.connections.fetch_sub(1, Ordering::Relaxed);
-        let Some(client) = &self.client else { return };
-        let mut clients = self.shared.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = clients.get_mut(client) {
-            *count -= 1;
-            if *count == 0 {
-                clients.remove(client);
-            }
+    /// `written` has the refusals at the last call.
+    fn write_limits(&self, written: &mut [u64; LIMITS.len()]) {
+        let Some(counters) = self.counters.get() else { return };
+        let [connections, clients, streams] = self.admission.readings();
+        let all = [connections, clients, streams, self.rates.reading(), self.passwords.reading()];
+        for ((gauge, reading), written) in counters.gauges().iter().zip(all).zip(written) {
+            gauge.write(&reading, reading.refused - std::mem::replace(written, reading.refused));
         }
     }
 }
@@ -129,13 +94,15 @@ type Listener = ((u16, bool), OwnedFd);
 ///
 /// # Errors
 /// A worker thread or its runtime cannot be created.
-pub fn run(agent: &UnixListener, build: &str, threads: usize) -> io::Result<()> {
-    let shared = Arc::new(ProcessState::default());
+pub fn run(agent: &UnixListener, build: &str, threads: usize, sizes: Sizes) -> io::Result<()> {
+    let (snapshot, counters, rates, passwords) = Default::default();
+    let admission = Admission::new(sizes);
+    let shared = Arc::new(ProcessState { snapshot, counters, rates, passwords, admission });
     let (sender, receiver) = watch::channel(Arc::new(Vec::<Listener>::new()));
     let mut workers = Vec::new();
-    for _ in 0..threads.max(1) {
+    for index in 0..threads.max(1) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let worker = work(shared.clone(), receiver.clone());
+        let worker = work(shared.clone(), receiver.clone(), index == 0);
         let thread = thread::Builder::new().name("ingress".into()).stack_size(STACK_BYTES);
         workers.push(thread.spawn(move || runtime.block_on(worker))?);
     }
@@ -183,7 +150,7 @@ fn handle_commands(
         let reply = Reply {
             build: build.to_owned(),
             listening: all.iter().map(|(at, _)| *at).collect(),
-            connections: shared.connections.load(Ordering::Relaxed),
+            connections: shared.admission.open_connections(),
             log: if command.log { debug_log::take() } else { Vec::new() },
         };
         let given: Vec<_> =
@@ -201,16 +168,25 @@ fn handle_commands(
 }
 
 /// A worker thread: accepts and serves connections, and drains them once the process retires.
-async fn work(shared: Arc<ProcessState>, mut listeners: watch::Receiver<Arc<Vec<Listener>>>) {
+async fn work(
+    shared: Arc<ProcessState>,
+    mut listeners: watch::Receiver<Arc<Vec<Listener>>>,
+    writes_limits: bool,
+) {
     // Dropping `serving` tells connections to drain.
     let (serving, retiring) = watch::channel(());
     let pool = Pool::default();
     let mut accepting = Vec::new();
-    let sweeper = pool.clone();
+    let (sweeper, state, is_serving) = (pool.clone(), shared.clone(), retiring.clone());
     let sweeping = tokio::spawn(async move {
+        let mut refused = [0; LIMITS.len()];
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
             sweeper.sweep();
+            // After an upgrade the gauges are the next process's.
+            if writes_limits && is_serving.has_changed().is_ok() {
+                state.write_limits(&mut refused);
+            }
         }
     });
     loop {
@@ -233,7 +209,7 @@ async fn work(shared: Arc<ProcessState>, mut listeners: watch::Receiver<Arc<Vec<
     accepting.iter().for_each(tokio::task::JoinHandle::abort);
     drop(serving);
     let until = Instant::now() + RETIRE_MAX;
-    while shared.connections.load(Ordering::Relaxed) > 0 && Instant::now() < until {
+    while shared.admission.open_connections() > 0 && Instant::now() < until {
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
     sweeping.abort();
@@ -243,13 +219,9 @@ async fn accept(listener: TcpListener, server: Server) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let Some(permit) = server.shared.permit() else { continue };
-                tokio::spawn(connection::serve(
-                    stream,
-                    peer.ip().to_canonical(),
-                    server.clone(),
-                    permit,
-                ));
+                let peer = peer.ip().to_canonical();
+                let permit = server.shared.admission.permit(peer);
+                tokio::spawn(connection::serve(stream, peer, server.clone(), permit));
             }
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }

@@ -1,4 +1,4 @@
-//! The crate's only unsafe code: a shared file mapping as a slice of counters.
+//! The crate's only unsafe code: a shared file mapping as counters.
 
 #![allow(unsafe_code)]
 
@@ -7,21 +7,20 @@ use std::io;
 
 use memmap2::{MmapOptions, MmapRaw};
 
-use crate::counters::Slot;
+use crate::counters::Layout;
 
-/// A file of slots, mapped shared.
+/// A file of counters, mapped shared.
 #[derive(Debug)]
-pub(crate) struct SlotMap(MmapRaw);
+pub(crate) struct Mapping(MmapRaw);
 
-impl SlotMap {
-    pub(crate) fn new(file: &File, bytes: usize) -> io::Result<Self> {
-        MmapOptions::new().len(bytes).map_raw(file).map(Self)
+impl Mapping {
+    pub(crate) fn new(file: &File) -> io::Result<Self> {
+        MmapOptions::new().len(size_of::<Layout>()).map_raw(file).map(Self)
     }
 
-    pub(crate) fn slots(&self) -> &[Slot] {
-        let count = self.0.len() / size_of::<Slot>();
-        // SAFETY: the mapping is page-aligned, holds `count` slots and lives as long as `self`. A
-        // slot holds only atomics, so any content and concurrent writers are sound.
-        unsafe { std::slice::from_raw_parts(self.0.as_ptr().cast(), count) }
+    pub(crate) fn get(&self) -> &Layout {
+        // SAFETY: the mapping is page-aligned, has the size of a layout and lives as long as
+        // `self`. A layout holds only atomics, so any content and concurrent writers are sound.
+        unsafe { &*self.0.as_ptr().cast() }
     }
 }

@@ -16,11 +16,14 @@ use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::{http1, http2};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout_at;
 
 use self::connect::connect;
 use crate::body::Upload;
 use crate::counters::Meter;
 use crate::debug_log;
+use crate::gates::Gates;
 use crate::pages::Page;
 
 /// Shorter than a spec's `drain`, which defaults to 5 s.
@@ -40,6 +43,7 @@ const RETRIES_MAX: u32 = 2;
 
 /// How long a request is held while its app starts from zero replicas.
 const COLD_START_TIMEOUT: Duration = Duration::from_secs(60);
+const COLD_START_PAUSE: Duration = Duration::from_millis(20);
 
 type Http1 = http1::SendRequest<Upload>;
 type Http2 = http2::SendRequest<Upload>;
@@ -84,6 +88,7 @@ struct SharedConnection {
 pub(crate) struct Pool {
     idle: Arc<Mutex<Idle>>,
     shared: Arc<Mutex<HashMap<Target, SharedConnection>>>,
+    cold_starts: Arc<Gates>,
 }
 
 impl Pool {
@@ -126,20 +131,33 @@ impl Pool {
         shared.retain(|_, connection| connection.since.elapsed() < REUSE);
     }
 
-    /// Waits until an app accepts a connection, which is kept for the request.
+    /// Waits until an app accepts a connection, which is kept for the request. Of the requests that
+    /// wait for one app, only the first keeps trying, so that a crowd does not occupy the thread.
     pub(crate) async fn await_replica(
         &self,
         to: &Target,
         http2: bool,
         meter: &Meter,
     ) -> Result<(), Page> {
-        let began = Instant::now();
+        let deadline = tokio::time::Instant::now() + COLD_START_TIMEOUT;
+        let mut turn: Option<OwnedSemaphorePermit> = None;
         loop {
             match self.prepare(to, http2, meter).await {
-                Err(Page::NoReplica) if began.elapsed() < COLD_START_TIMEOUT => {}
-                result => return result,
+                Err(Page::NoReplica) if tokio::time::Instant::now() < deadline => {}
+                Err(Page::NoReplica) => return Err(Page::NoReplica),
+                result => {
+                    // Closing the gate has all others try again.
+                    turn.iter().for_each(|turn| turn.semaphore().close());
+                    return result;
+                }
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            if turn.is_none() {
+                let gate = self.cold_starts.of(to.address, None).acquire_owned();
+                turn = timeout_at(deadline, gate).await.map_err(|_| Page::NoReplica)?.ok();
+            }
+            if turn.is_some() {
+                tokio::time::sleep(COLD_START_PAUSE).await;
+            }
         }
     }
 

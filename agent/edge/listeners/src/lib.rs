@@ -158,6 +158,12 @@ impl Supervisor {
     pub fn traffic(&self, state: &State, app: &str) -> Option<HttpTraffic> {
         self.traffic.as_ref()?.read(*state.slots.get(app)?)
     }
+
+    /// The readings of the process's limits, while it serves.
+    pub fn limits(&self, state: &State) -> impl Iterator<Item = limits::Reading> {
+        let file = self.traffic.as_ref().filter(|_| !state.open.is_empty());
+        file.into_iter().flat_map(|file| file.counters.limits())
+    }
 }
 
 fn now_s() -> u64 {

@@ -6,7 +6,7 @@ use containers::sandbox::{self, Helper};
 use containers::seccomp::table::{Profile, Verdict};
 use containers::shim::raise_open_files;
 use containers::sys;
-use ingress::{control, server};
+use ingress::{Sizes, control, server};
 
 /// Leaves most CPUs to the apps.
 const THREADS_MAX: usize = 4;
@@ -81,7 +81,7 @@ pub fn main() -> i32 {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         raise_open_files();
         sandbox::confine(Helper::Ingress, &profile())?;
-        server::run(&agent, &build, threads.min(THREADS_MAX))
+        server::run(&agent, &build, threads.min(THREADS_MAX), Sizes::default())
     };
     match run() {
         Ok(()) => 0,

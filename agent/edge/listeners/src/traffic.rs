@@ -14,7 +14,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 pub(crate) struct TrafficFile {
     pub(crate) file: File,
-    counters: Counters,
+    pub(crate) counters: Counters,
 }
 
 impl TrafficFile {
@@ -28,7 +28,9 @@ impl TrafficFile {
             .open(path)?;
         // Touching a hole on a full file system would be a SIGBUS.
         fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES as u64)?;
-        Ok(Self { counters: Counters::map(&file)?, file })
+        let counters = Counters::map(&file)?;
+        counters.reset_limits();
+        Ok(Self { counters, file })
     }
 
     /// Gives each route its app's slot; returns the slots by app.

@@ -1,25 +1,29 @@
 //! HTTP basic authentication (RFC 7617) against the lines of an htpasswd file.
 //!
 //! Password hashes are slow by design. They are computed one at a time beside the worker threads,
-//! and credentials that have passed are remembered.
+//! and credentials that have passed are remembered. Apps take turns, and so do the clients of each.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, PoisonError};
+use std::net::{IpAddr, SocketAddrV4};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use crypt3_rs::crypt::{apr1, bcrypt};
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
+use limits::{Limit, Limiter, Owner, Reading};
 use ring::digest::{self, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 use subtle::ConstantTimeEq as _;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::gates::Gates;
 use crate::pages::Page;
 
 /// Remembered credentials. When there are more, all are forgotten.
 const REMEMBERED_MAX: usize = 4096;
-/// Requests that wait for a hash. Further ones get 429.
+/// Requests that wait for a hash. Beyond that, one of them gets 429.
 const WAITING_MAX: usize = 128;
 const CREDENTIALS_BYTES_MAX: usize = 1024;
 /// Caddy's default, which takes about a second.
@@ -96,19 +100,45 @@ fn credentials(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
 pub(crate) struct Passwords {
     /// Digests of a hash and the password that has matched it.
     remembered: Mutex<HashSet<Vec<u8>>>,
-    queue: Semaphore,
-    hashing: Semaphore,
+    queue: Limiter,
+    gates: Gates,
+    hashing: Arc<Semaphore>,
 }
 
 impl Default for Passwords {
     fn default() -> Self {
-        let (queue, hashing) = (Semaphore::new(WAITING_MAX), Semaphore::new(1));
-        Self { remembered: Mutex::default(), queue, hashing }
+        let queue = Limiter::new(Limit::IngressPasswordChecks, WAITING_MAX);
+        let (remembered, gates) = Default::default();
+        Self { remembered, queue, gates, hashing: Arc::new(Semaphore::new(1)) }
     }
 }
 
 impl Passwords {
-    pub(crate) async fn check(&self, users: &str, headers: &HeaderMap) -> Result<(), Page> {
+    pub(crate) fn reading(&self) -> Reading {
+        self.queue.reading()
+    }
+
+    /// Waits for the right to compute a hash. `None` if the request is evicted from the queue.
+    async fn turn(&self, app: SocketAddrV4, client: IpAddr) -> Option<Vec<OwnedSemaphorePermit>> {
+        let owner = Owner::new(Some(app), client);
+        let gates = [self.gates.of(app, Some(owner.client)), self.gates.of(app, None)];
+        let pass = pin!(async {
+            let mut permits = Vec::new();
+            for gate in gates.into_iter().chain([self.hashing.clone()]) {
+                permits.extend(gate.acquire_owned().await);
+            }
+            permits
+        });
+        let place = self.queue.enter(owner);
+        place.eviction().guard(pass).await
+    }
+
+    pub(crate) async fn check(
+        &self,
+        users: &str,
+        headers: &HeaderMap,
+        (app, client): (SocketAddrV4, IpAddr),
+    ) -> Result<(), Page> {
         let (user, password) = credentials(headers).ok_or(Page::Unauthorized)?;
         let entries = || lines(users).filter_map(|(line, _)| entry(line));
         let own = entries().find(|(name, _)| name.as_bytes() == user);
@@ -120,16 +150,14 @@ impl Passwords {
         if is_remembered() {
             return Ok(());
         }
-        let _place = self.queue.try_acquire().map_err(|_| Page::TooManyRequests { wait_s: 1 })?;
-        let _turn = self.hashing.acquire().await;
+        let turn = self.turn(app, client).await.ok_or(Page::TooManyRequests { wait_s: 1 })?;
         if is_remembered() {
             return Ok(());
         }
         let hash = hash.to_owned();
-        let result = tokio::task::spawn_blocking(move || matches(&password, &hash)).await;
-        if !result.unwrap_or(false) || own.is_none() {
-            return Err(Page::Unauthorized);
-        }
+        // The turn lasts until the hash is done, even if the client hangs up.
+        let result = tokio::task::spawn_blocking(move || (matches(&password, &hash), turn)).await;
+        let (Ok((true, _turn)), Some(_)) = (result, own) else { return Err(Page::Unauthorized) };
         let mut remembered = remembered();
         if remembered.len() >= REMEMBERED_MAX {
             remembered.clear();
@@ -146,6 +174,40 @@ mod tests {
     /// Made by `htpasswd -nb` with `-B -C 4`, `-m` and `-s`. All passwords are `sesame`.
     const USERS: &str = "# staff\r\nann:$2y$04$AFX/B5OnqtVajgBKRWG/4eaCQRr50JaL5xn.IDxBvj9yAn8bdB7c.\r\n\
                          bob:$apr1$4XpNU08H$ik0eoHke/aIKLSc4g74CW/\n\ncat:{SHA}CEo1Ae3vaEXy8eQZjsOiuBz1xrw=\n";
+
+    fn from(app: u8, client: u8) -> (SocketAddrV4, IpAddr) {
+        (SocketAddrV4::new([10, 191, 0, app].into(), 80), [192, 0, 2, client].into())
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_logins_neither_evicts_nor_precedes_those_of_others() {
+        let passwords = Arc::new(Passwords::default());
+        let held = passwords.hashing.clone().acquire_owned().await.unwrap();
+        let (sender, mut results) = tokio::sync::mpsc::unbounded_channel();
+        let flood = [from(1, 1); WAITING_MAX + 10];
+        for (app, client) in flood.into_iter().chain([from(1, 2), from(2, 1)]) {
+            let (passwords, sender) = (passwords.clone(), sender.clone());
+            tokio::spawn(async move {
+                let turn = passwords.turn(app, client).await;
+                sender.send(((app, client), turn.is_some())).unwrap();
+            });
+        }
+        for _ in 0..12 {
+            assert_eq!(results.recv().await, Some((from(1, 1), false)));
+        }
+        let (port, client) = from(1, 1);
+        let Reading { used, refused, holder, .. } = passwords.reading();
+        assert_eq!((used, refused), (WAITING_MAX as u64, 12));
+        assert_eq!(holder, Some(limits::Holder::Port { port, client: Some(client) }));
+        drop(held);
+        let mut order = Vec::new();
+        while order.len() < WAITING_MAX {
+            order.extend(results.recv().await);
+        }
+        assert!([from(1, 2), from(2, 1)].iter().all(|it| order[..4].contains(&(*it, true))));
+        assert!(order.iter().all(|(_, has_passed)| *has_passed));
+        assert_eq!(passwords.reading().used, 0);
+    }
 
     #[tokio::test]
     async fn each_kind_of_hash_admits_its_password_alone() {
@@ -165,8 +227,12 @@ mod tests {
         ] {
             let value = format!("bAsic {}", STANDARD.encode(credentials)).parse().unwrap();
             let headers = HeaderMap::from_iter([(AUTHORIZATION, value)]);
-            assert_eq!(passwords.check(USERS, &headers).await.is_ok(), passes, "{credentials}");
-            assert!(passwords.check("", &headers).await.is_err());
+            assert_eq!(
+                passwords.check(USERS, &headers, from(1, 1)).await.is_ok(),
+                passes,
+                "{credentials}"
+            );
+            assert!(passwords.check("", &headers, from(1, 1)).await.is_err());
         }
     }
 

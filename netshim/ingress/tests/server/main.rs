@@ -7,6 +7,7 @@ extern crate skip;
 mod guards;
 mod http2;
 mod limits;
+mod neighbours;
 mod options;
 mod protocol;
 mod requests;
@@ -22,8 +23,8 @@ use std::time::Duration;
 
 use ingress::control::Control;
 use ingress::routes::Route;
-use ingress::server;
 use ingress::wire::{Certificate, Setup};
+use ingress::{Sizes, server};
 use pki::authority::Authority;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -39,16 +40,20 @@ struct Ingress {
 }
 
 /// A process without listeners.
-fn start(name: &str) -> (Control, PathBuf, thread::JoinHandle<()>) {
+fn start(name: &str, sizes: Sizes) -> (Control, PathBuf, thread::JoinHandle<()>) {
     let path = std::env::temp_dir().join(format!("ingress-{name}-{}", std::process::id()));
     let _ = std::fs::remove_file(&path);
     let agent = UnixListener::bind(&path).unwrap();
-    let thread = thread::spawn(move || server::run(&agent, "test", 2).unwrap());
+    let thread = thread::spawn(move || server::run(&agent, "test", 2, sizes).unwrap());
     (Control::connect(&path).unwrap(), path, thread)
 }
 
 fn ingress(name: &str, setup: Setup) -> Ingress {
-    let (mut control, path, thread) = start(name);
+    sized_ingress(name, setup, Sizes::default())
+}
+
+fn sized_ingress(name: &str, setup: Setup, sizes: Sizes) -> Ingress {
+    let (mut control, path, thread) = start(name, sizes);
     let bind = || {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -94,7 +99,10 @@ fn with_tls(mut setup: Setup) -> (Setup, rustls::ClientConfig) {
 /// A replica that echoes requests with `answer` as extra headers, or stays silent if that is empty.
 /// The receiver yields its connections.
 fn replica(answer: &'static str) -> (SocketAddrV4, Receiver<TcpStream>) {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    replica_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(), answer)
+}
+
+fn replica_on(listener: TcpListener, answer: &'static str) -> (SocketAddrV4, Receiver<TcpStream>) {
     let SocketAddr::V4(at) = listener.local_addr().unwrap() else { unreachable!() };
     let (sender, receiver) = channel();
     thread::spawn(move || {
@@ -368,7 +376,7 @@ fn the_next_process_takes_over_without_a_refused_connection() {
         })
     };
     thread::sleep(Duration::from_millis(100));
-    let (mut new, path, thread) = start("new");
+    let (mut new, path, thread) = start("new", Sizes::default());
     new.serve(setup).unwrap();
     let sockets = old.control.retire().unwrap();
     assert_eq!(sockets.len(), 2);
