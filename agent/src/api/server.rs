@@ -20,6 +20,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
 use hyper_util::service::TowerToHyperService;
 use identity::tls::{self, Caller};
+use limits::Limit;
 use netshim::podnet::HostNetwork;
 use nix::sys::socket::{setsockopt, sockopt};
 use quelea_http::Stream;
@@ -36,7 +37,7 @@ use super::revocable::Revocable;
 use super::router;
 use crate::boxed;
 use crate::error::ApiError;
-use crate::node::Network;
+use crate::node::{Limits, Network};
 use crate::state::ServerState;
 
 /// Authenticated connections from the network; an idle one is evicted for a new one.
@@ -115,7 +116,7 @@ pub(crate) async fn serve(
 /// Serves root and `owner` on the unix socket. It has its own limit, so that the network cannot
 /// lock it out.
 async fn serve_local(listener: UnixListener, owner: u32, app: Router) {
-    let limiter = Limiter::new(LOCAL_CONNECTIONS);
+    let limiter = Limiter::new(Limit::ApiConnections, LOCAL_CONNECTIONS);
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -153,13 +154,24 @@ async fn serve_network(
             handovers: Arc::new(Semaphore::new(HANDOVERS_MAX)),
             acceptor: tls.clone().into(),
             trust: shared.trust.clone(),
-            members: (members, Limiter::new(CONNECTIONS)),
-            invitees: (invitees, Limiter::new(INVITEES)),
+            members: (members, Limiter::new(Limit::ApiConnections, CONNECTIONS)),
+            invitees: (invitees, Limiter::new(Limit::ApiInviteConnections, INVITEES)),
         })
     };
     let api = server(api, app, router::invitees(shared.clone()));
     let votes = server(Handle::current(), router::voters(shared.clone()), Router::new());
-    let (servers, unproven) = ([api, votes], Arc::new(Limiter::new(HANDSHAKES)));
+    let unproven = Arc::new(Limiter::new(Limit::ApiHandshakes, HANDSHAKES));
+    let sources = [
+        unproven.source(0),
+        api.members.1.source(0),
+        api.invitees.1.source(0),
+        votes.members.1.source(1),
+    ];
+    let (servers, core) = ([api, votes], shared.core.patient());
+    boxed::spawn(async move {
+        // This fails only while the agent exits.
+        let _ = core.read(move |all: &Limits| sources.iter().for_each(|it| all.watch(it))).await;
+    });
     // A wildcard covers the overlay's address too.
     let is_covered = listener.local_addr().is_ok_and(|addr| addr.ip().is_unspecified());
     boxed::spawn(serve_overlay(shared, is_covered, unproven.clone(), servers.clone()));
@@ -258,6 +270,7 @@ impl Server {
                 serve_caller(stream, app.clone(), caller.ok_or(Invitee(from.ip())), permit).await;
             }
             Err(_) => {
+                limiter.count_refusal();
                 let refused = connection(stream, Router::new().fallback(overloaded));
                 let _ = tokio::time::timeout(HELLO_TIMEOUT, refused).await;
             }

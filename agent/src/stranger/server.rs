@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,19 +15,20 @@ use axum::routing::{get, post};
 use client::strangers::{self, ADOPT_PATH, CARD_PATH, Card};
 use client::types::{Adopt, AdoptAnswer};
 use client::{API_PORT, ErrorCode};
+use limits::{Limit, Limiter, Owner};
 use setup::adopt;
 use setup::boot_facts::Boot;
 use setup::config::NodeFile;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use crate::api::body::json_body;
 use crate::api::server::connection;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 
-/// Concurrent connections; more wait.
-const CONNECTIONS_MAX: usize = 4;
+/// Concurrent connections. Beyond that, the address with most loses its oldest.
+const CONNECTIONS_MAX: usize = 8;
 /// The longest life of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long an adopted machine keeps listening, so that its response arrives.
@@ -113,18 +115,17 @@ async fn answer(socket: &UdpSocket, card: &Card) {
 }
 
 async fn accept(listener: &TcpListener, tls: &tokio_rustls::TlsAcceptor, app: &Router) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    // Never closed, so acquiring cannot fail.
-    while let Ok(place) = places.clone().acquire_owned().await {
-        let Ok((stream, _)) = listener.accept().await else {
+    let connections = Limiter::new(Limit::ApiInviteConnections, CONNECTIONS_MAX);
+    loop {
+        let Ok((stream, from)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
+        let lease = connections.enter(Owner::new(None, from.ip()));
         let serving = serve_connection(stream, tls.clone(), app.clone());
         boxed::spawn(async move {
             // A slow client is disconnected and can retry.
-            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serving).await;
-            drop(place);
+            lease.eviction().guard(pin!(tokio::time::timeout(CONNECTION_TIMEOUT, serving))).await;
         });
     }
 }
@@ -223,6 +224,9 @@ mod tests {
             let tls = tokio_rustls::TlsAcceptor::from(identity.tls);
             let app = router(Arc::clone(&state));
             let accepting = tokio::spawn(async move { accept(&listener, &tls, &app).await });
+            // Silent connections do not keep the operator out.
+            let _silent =
+                [(); 8 * CONNECTIONS_MAX].map(|()| std::net::TcpStream::connect(addr).unwrap());
             let of = |fingerprint| Endpoint::Stranger {
                 addr,
                 tls: pinned::tls(fingerprint).unwrap(),
