@@ -24,7 +24,7 @@ use tokio::runtime::Handle;
 use self::courier::Courier;
 use crate::features::{Storage, has};
 use crate::node::backups::Backups;
-use crate::node::{Cluster, Machine, Node, Outbox, Part as _, Volumes};
+use crate::node::{Cluster, Limits, Machine, Node, Outbox, Part as _, Volumes};
 use crate::state::ServerState;
 use crate::{backups, machine};
 
@@ -51,7 +51,7 @@ pub(crate) fn start(runtime: Handle, node: &Node, shared: &ServerState, tls: &Ar
     driver.add(Box::new(devices::DeviceScanner::new(shared)));
     driver.add(Box::new(event_copies::EventCopier::new(shared, tls.clone(), events)));
     driver.add(Box::new(history::Recorder::new(shared)));
-    driver.add(Box::new(housekeeping::LogRetention::new(config)));
+    driver.add(Box::new(housekeeping::LogRetention::new(config, Limits::of(node))));
     driver.add(Box::new(load::LoadMeter::new(shared, cluster.triggers.autoscaled_app.subscribe())));
     driver.add(Box::new(logs::LogForwarder::new(shared, http.clone(), settings())));
     if has(Storage) {

@@ -1,13 +1,16 @@
 //! Gives memory and disk space back, and stores the crashes of helpers.
 
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use limits::{Reading, Source};
 use pods::logs::Janitor;
 use setup::config::NodeConfig;
 use tasks::{Next, Run, Schedule, Task};
 
 use super::TICK;
+use crate::node::Limits;
 
 /// A power cut loses slightly more than this of the containers' logs.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,14 +35,18 @@ impl Task for HeapTrimmer {
 
 pub(super) struct LogRetention {
     janitor: Janitor,
+    reading: Arc<Mutex<Reading>>,
     state: PathBuf,
     run: PathBuf,
 }
 
 impl LogRetention {
-    pub(super) fn new(config: &NodeConfig) -> Self {
+    pub(super) fn new(config: &NodeConfig, limits: &Limits) -> Self {
         let (state, run) = (config.state.clone(), config.run.clone());
-        Self { janitor: Janitor::new(&state, &run), state, run }
+        let janitor = Janitor::new(&state, &run);
+        let reading = Arc::new(Mutex::new(janitor.reading()));
+        limits.watch(&(reading.clone() as Arc<dyn Source>));
+        Self { janitor, reading, state, run }
     }
 }
 
@@ -52,7 +59,9 @@ impl Task for LogRetention {
         Box::pin(async {
             crate::crashes::collect(&self.state, &self.run);
             let began = Instant::now();
-            self.janitor.scan()?;
+            let scanned = self.janitor.scan();
+            *self.reading.lock().unwrap_or_else(PoisonError::into_inner) = self.janitor.reading();
+            scanned?;
             Ok(Next::After(SCAN_INTERVAL.max(began.elapsed() * PAUSE_FACTOR)))
         })
     }

@@ -82,6 +82,9 @@ pub struct Forwarder {
     cursors: BTreeMap<String, Cursor>,
     is_dirty: bool,
     readers: BTreeMap<String, Reader>,
+    /// The source whose batch has failed last. Rounds end with it, so that a sink which refuses a
+    /// noisy container still gets the lines of the others.
+    failed: Option<String>,
 }
 
 impl Forwarder {
@@ -98,11 +101,19 @@ impl Forwarder {
             cursors,
             is_dirty: false,
             readers: BTreeMap::new(),
+            failed: None,
         }
     }
 
     /// Sends one batch of each source. Returns the sources that may have more.
-    pub async fn round(&mut self, http: &Client, sources: Vec<Source>) -> io::Result<Vec<Source>> {
+    pub async fn round(
+        &mut self,
+        http: &Client,
+        mut sources: Vec<Source>,
+    ) -> io::Result<Vec<Source>> {
+        let failed =
+            self.failed.as_ref().and_then(|key| sources.iter().position(|it| it.key() == *key));
+        sources.rotate_left(failed.map_or(0, |at| at + 1));
         let mut busy = Vec::new();
         for source in sources {
             let cursor = self.cursors.entry(source.key()).or_default();
@@ -131,7 +142,7 @@ impl Forwarder {
                 }
                 (reader.unsent, self.is_dirty) = (Vec::new(), true);
             }
-            sent?;
+            sent.inspect_err(|_| self.failed = Some(source.key()))?;
             busy.push(source);
         }
         Ok(busy)
@@ -153,7 +164,7 @@ impl Forwarder {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
+    use std::io::{Read as _, Write as _};
 
     use super::*;
 
@@ -197,5 +208,39 @@ mod tests {
             log += &line(2, "b");
             std::fs::write(dir.join("c.log"), &log).unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_sink_that_throttles_one_pod_still_gets_the_lines_of_the_next() {
+        let dir = scratch::temp_dir("throttled");
+        let sources = Vec::from(["noisy", "quiet"].map(|name| {
+            let line = format!("2026-01-01T00:00:01.000000000Z stdout F {name} text\n");
+            std::fs::write(dir.join(format!("{name}.log")), line).unwrap();
+            let [node, namespace, pod, claim, container] = [name; 5].map(String::from);
+            Source { node, namespace, pod, claim, container, dir: dir.clone() }
+        }));
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let sink = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let (mut request, mut part) = (String::new(), [0; 4096]);
+                while !request.contains(" text")
+                    && let Ok(length @ 1..) = stream.read(&mut part)
+                {
+                    request += &String::from_utf8_lossy(&part[..length]);
+                }
+                let status = if request.contains("noisy") { 429 } else { 200 };
+                let answer = format!(
+                    "HTTP/1.1 {status} X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+                );
+                stream.write_all(answer.as_bytes()).unwrap();
+            }
+        });
+        let (mut forwarder, http) =
+            (Forwarder::new(sink, "", &dir), Client::new(None, false, String::new()));
+        for _ in 0..2 {
+            assert!(forwarder.round(&http, sources.clone()).await.is_err());
+        }
+        assert_eq!(["noisy/noisy", "quiet/quiet"].map(|key| forwarder.cursors[key].1), [0, 1]);
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! Logs stay where they were written ([`crate::logs`]). For pods that an older agent started, they
 //! are moved to `<run>/ended/<claim>/`, which holds `kept.json` and `logs/`. Retention is limited
-//! per slot and in total bytes. Newer logs take precedence and older ones stay if they still fit,
-//! so a short log may outlast a long one.
+//! per slot and in total bytes. Beyond the total, the app that has most loses its oldest.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -31,6 +30,13 @@ pub struct TerminatedPod {
     pub bytes: u64,
     /// The directory of its logs.
     pub logs: PathBuf,
+}
+
+impl TerminatedPod {
+    /// `NAMESPACE/APP`.
+    pub(crate) fn app(&self) -> &str {
+        self.name.split('.').next().unwrap_or_default()
+    }
 }
 
 /// The location that older agents use.
@@ -101,7 +107,7 @@ pub(crate) fn is_live(run: &Path, own: &Path) -> bool {
     std::fs::symlink_metadata(run.join("pods").join(claim).join("logs")).is_ok()
 }
 
-fn read(own: &Path) -> Option<TerminatedPod> {
+pub(crate) fn read(own: &Path) -> Option<TerminatedPod> {
     let kept = own.join(CHECKPOINT_NAME);
     let PodCheckpoint { record, containers, .. } =
         serde_json::from_slice(&std::fs::read(&kept).ok()?).ok()?;
@@ -127,23 +133,33 @@ fn bytes_of(dir: &Path) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|m| m.len()).sum()
 }
 
-/// The pods whose logs exceed the limits, with newer ones taking precedence.
+/// The pods whose logs exceed the limits. Both lists have the most recent first.
 fn surplus(all: &[TerminatedPod]) -> Vec<&TerminatedPod> {
     let mut slots: BTreeMap<&str, usize> = BTreeMap::new();
-    let (mut bytes, mut pods) = (0_u64, 0);
-    let mut gone = Vec::new();
-    for ended in all {
+    // By app, the bytes and the indices of the logs that are kept.
+    let mut apps: BTreeMap<&str, (u64, Vec<usize>)> = BTreeMap::new();
+    let (mut is_kept, mut bytes, mut pods) = (vec![false; all.len()], 0, 0);
+    for (index, ended) in all.iter().enumerate().filter(|(_, it)| it.bytes <= BYTES_MAX) {
         let of_slot = slots.entry(&ended.name).or_default();
-        let fits = bytes.saturating_add(ended.bytes) <= BYTES_MAX && pods < PODS_MAX;
-        if *of_slot < SLOT_MAX && fits {
-            *of_slot += 1;
-            pods += 1;
-            bytes += ended.bytes;
-        } else {
-            gone.push(ended);
+        if *of_slot < SLOT_MAX {
+            let app = apps.entry(ended.app()).or_default();
+            app.1.push(index);
+            app.0 += ended.bytes;
+            (*of_slot, is_kept[index], bytes, pods) =
+                (*of_slot + 1, true, bytes + ended.bytes, pods + 1);
         }
     }
-    gone
+    while bytes > BYTES_MAX || pods > PODS_MAX {
+        let largest = apps.values_mut().max_by_key(|(own_bytes, kept)| {
+            (if bytes > BYTES_MAX { *own_bytes } else { kept.len() as u64 }, kept.last().copied())
+        });
+        let Some((own_bytes, Some(index))) = largest.map(|it| (&mut it.0, it.1.pop())) else {
+            break;
+        };
+        *own_bytes -= all[index].bytes;
+        (is_kept[index], bytes, pods) = (false, bytes - all[index].bytes, pods - 1);
+    }
+    all.iter().zip(is_kept).filter_map(|(ended, is_kept)| (!is_kept).then_some(ended)).collect()
 }
 
 #[cfg(test)]
@@ -185,7 +201,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn retention_keeps_the_newest_per_slot_and_older_logs_that_fit() {
+    fn retention_keeps_the_newest_per_slot_and_takes_from_the_largest_app() {
         let large = BYTES_MAX / 2 + 1;
         let all = [
             ended("a.0", 9, 10),
@@ -202,6 +218,11 @@ pub(crate) mod tests {
         let many: Vec<TerminatedPod> =
             (0..PODS_MAX as u64 + 5).map(|n| ended(&n.to_string(), n, 1)).collect();
         assert_eq!(surplus(&many).len(), 5);
+        for (pods, bytes) in [(PODS_MAX as u64, 1), (8, BYTES_MAX / 8)] {
+            let crowd = (1..=pods).rev().map(|n| ended(&format!("job.{n}"), n, bytes));
+            let all = Vec::from_iter(crowd.chain([ended("db.0", 0, 5_000)]));
+            assert_eq!(Vec::from_iter(surplus(&all).iter().map(|it| &*it.name)), ["job.1"]);
+        }
     }
 
     #[test]

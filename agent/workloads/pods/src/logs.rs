@@ -11,15 +11,16 @@
 //! cut. Pods started by an older agent have a directory instead of the link, and keep it.
 //!
 //! Writers never wait for the disk. The [`Janitor`] starts writeback and enforces the limit on
-//! all logs together.
+//! all logs together, at the cost of the app with the largest.
 
 use std::io::{ErrorKind, Result};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use compact::Sort as _;
+use compact::{BTreeMap, Sort as _};
 use containers::log::CROWDED_NAME;
+use limits::{Holder, Limit, Reading};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use storage::disk;
 
@@ -67,6 +68,18 @@ pub struct Janitor {
     run: PathBuf,
     /// Earlier changes have been written back. `None` before the first scan.
     since: Option<SystemTime>,
+    /// A pod's directory may have the marker that shrinks its logs.
+    has_markers: bool,
+    reading: Reading,
+}
+
+/// The logs of a pod, or of all pods of an app.
+#[derive(Default)]
+struct Usage {
+    bytes: u64,
+    deletable: Vec<DeletableFile>,
+    /// The directories of the pods that run.
+    running: Vec<PathBuf>,
 }
 
 /// A log file that may be deleted to free space.
@@ -81,7 +94,14 @@ struct DeletableFile {
 impl Janitor {
     #[must_use]
     pub fn new(state: &Path, run: &Path) -> Self {
-        Self { logs: dir(state), run: run.to_owned(), since: None }
+        let reading = Reading::new(Limit::LogSpace, 0);
+        Self { logs: dir(state), run: run.to_owned(), since: None, has_markers: true, reading }
+    }
+
+    /// The state of the limit after the last scan.
+    #[must_use]
+    pub fn reading(&self) -> Reading {
+        self.reading.clone()
     }
 
     /// Starts the writeback of new lines, and deletes old files if all together are too large.
@@ -100,17 +120,19 @@ impl Janitor {
             return Ok(());
         }
         let room = disk::file_system(&self.logs)?;
-        let (total, spare) = self.survey(since, !room.in_memory)?;
-        self.bound(total, spare, room.bytes / SHARE)
+        let pods = self.survey(since, !room.in_memory)?;
+        self.bound(pods, room.bytes / SHARE)
     }
 
-    /// Returns the size of all logs and the deletable files. With `flush`, starts writeback of
+    /// Returns the directory and the usage of each pod. With `flush`, starts writeback of
     /// files changed after `since`, which also drops their pages from memory.
-    fn survey(&self, since: SystemTime, flush: bool) -> Result<(u64, Vec<DeletableFile>)> {
-        let (mut total, mut spare) = (0, Vec::new());
+    fn survey(&self, since: SystemTime, flush: bool) -> Result<Vec<(PathBuf, Usage)>> {
+        let mut pods = Vec::new();
         for entry in std::fs::read_dir(&self.logs)?.flatten() {
             let own = entry.path();
             let live = ended::is_live(&self.run, &own);
+            let mut usage =
+                Usage { running: Vec::from_iter(live.then(|| own.clone())), ..Usage::default() };
             let checkpoint = own.join(CHECKPOINT_NAME);
             let logs = std::fs::read_dir(own.join("logs")).into_iter().flatten().flatten();
             for path in logs.map(|file| file.path()).chain([checkpoint]) {
@@ -122,43 +144,85 @@ impl Janitor {
                     let advice = PosixFadviseAdvice::POSIX_FADV_DONTNEED;
                     let _ = file.map(|file| posix_fadvise(&file, 0, 0, advice));
                 }
-                total += seen.len();
+                usage.bytes += seen.len();
                 if path.extension().is_some_and(|last| last != "log" && last != "json") || !live {
-                    spare.push(DeletableFile { live, modified, path, bytes: seen.len() });
+                    usage.deletable.push(DeletableFile { live, modified, path, bytes: seen.len() });
                 }
             }
+            pods.push((own, usage));
         }
-        Ok((total, spare))
+        Ok(pods)
     }
 
-    /// Deletes files until the total is down to three quarters of the limit, and signals to the
-    /// shims whether that succeeded.
-    fn bound(&self, mut total: u64, mut spare: Vec<DeletableFile>, allowed: u64) -> Result<()> {
-        let enough = allowed - allowed / 4;
-        if total > allowed {
-            // With equal times, the file with the higher number is older.
-            spare.stable_sort_by(|a, b| {
-                (a.live, a.modified, &b.path).cmp(&(b.live, b.modified, &a.path))
-            });
-            for file in spare {
-                if total <= enough {
-                    break;
-                }
-                if std::fs::remove_file(&file.path).is_ok() {
-                    total -= file.bytes;
-                }
-            }
-            ended::tidy(&self.run, &self.logs);
-        }
+    /// Makes room if the logs exceed the limit, and signals to the shims whether that succeeded.
+    fn bound(&mut self, pods: Vec<(PathBuf, Usage)>, allowed: u64) -> Result<()> {
+        let total = pods.iter().map(|(_, usage)| usage.bytes).sum();
+        (self.reading.used, self.reading.max) = (total, allowed);
         let crowded = self.logs.join(CROWDED_NAME);
-        if total > enough {
-            std::fs::write(crowded, "")
-        } else if total <= allowed / 2 && crowded.exists() {
-            std::fs::remove_file(crowded)
-        } else {
-            Ok(())
+        if total > allowed {
+            let has_room = self.make_room(by_app(pods), total, allowed - allowed / 4);
+            ended::tidy(&self.run, &self.logs);
+            if !has_room {
+                return std::fs::write(crowded, "");
+            }
+        } else if total <= allowed / 2 {
+            if std::mem::take(&mut self.has_markers) {
+                // Most pods have none.
+                pods.iter().for_each(|(own, _)| drop(std::fs::remove_file(own.join(CROWDED_NAME))));
+            }
+            if crowded.exists() {
+                return std::fs::remove_file(crowded);
+            }
         }
+        Ok(())
     }
+
+    /// Takes from the largest app until `total` is down to `enough`. Returns whether it got there.
+    fn make_room(&mut self, mut apps: Vec<(String, Usage)>, mut total: u64, enough: u64) -> bool {
+        let mut is_reported = false;
+        while total > enough {
+            let Some((app, usage)) = apps.iter_mut().max_by_key(|(_, usage)| usage.bytes) else {
+                break;
+            };
+            if usage.bytes == 0 {
+                break;
+            }
+            if !std::mem::replace(&mut is_reported, true) {
+                self.reading.refuse(Holder::App(app.clone()));
+            }
+            if let Some(file) = usage.deletable.pop() {
+                usage.bytes -= file.bytes;
+                total -= std::fs::remove_file(&file.path).map_or(0, |()| file.bytes);
+                continue;
+            }
+            // Only the shims can shrink the files that they write. If the marker exists, that has
+            // not helped: the containers are silent, or their shim is older than the marker.
+            let mark = |own: &&PathBuf| std::fs::File::create_new(own.join(CROWDED_NAME)).is_ok();
+            let will_shrink = usage.running.iter().filter(mark).count() > 0;
+            total -= if will_shrink { usage.bytes } else { 0 };
+            (usage.bytes, self.has_markers) = (0, true);
+        }
+        total <= enough
+    }
+}
+
+/// Sums the usage for each `NAMESPACE/APP`. The file to delete first is last.
+fn by_app(pods: Vec<(PathBuf, Usage)>) -> Vec<(String, Usage)> {
+    let mut apps = BTreeMap::<String, Usage>::new();
+    for (own, usage) in pods {
+        let name = ended::read(&own).map(|pod| pod.app().to_owned());
+        let app = apps.entry(name.unwrap_or_default()).or_default();
+        app.bytes += usage.bytes;
+        app.deletable.extend(usage.deletable);
+        app.running.extend(usage.running);
+    }
+    for app in apps.values_mut() {
+        // With equal times, the file with the higher number is older.
+        app.deletable.stable_sort_by(|a, b| {
+            (b.live, b.modified, &a.path).cmp(&(a.live, a.modified, &b.path))
+        });
+    }
+    apps.into_iter().collect()
 }
 
 #[cfg(test)]
@@ -202,29 +266,50 @@ mod tests {
     }
 
     #[test]
-    fn all_logs_together_are_bounded_and_running_pods_keep_their_newest() {
-        let (top, state, pod) = pod("bound");
-        let run = top.join("run");
-        place(&state, &pod).unwrap();
-        let old = dir(&state).join("c0/logs");
-        std::fs::create_dir_all(&old).unwrap();
-        let write = |path: PathBuf, bytes: usize| std::fs::write(path, vec![b'x'; bytes]).unwrap();
-        write(old.join("main.log"), 4_000);
-        for name in ["main.log.2", "main.log.1", "main.log"] {
-            write(pod.join("logs").join(name), 30_000);
-        }
-        let keeper = Janitor::new(&state, &run);
-        let bound = |allowed| {
-            let (total, spare) = keeper.survey(UNIX_EPOCH, true).unwrap();
-            keeper.bound(total, spare, allowed).unwrap();
-            let there = |name| pod.join("logs").join(name).exists();
-            let crowded = keeper.logs.join(CROWDED_NAME).exists();
-            (old.exists(), there("main.log"), there("main.log.1"), crowded)
+    fn the_app_with_the_largest_logs_loses_and_keeps_its_newest() {
+        let (top, state, chatty) = pod("bound");
+        let (run, logs) = (top.join("run"), dir(&state));
+        let [quiet, crashed, replaced] =
+            [("c2", "db"), ("c3", "db"), ("c4", "web")].map(|(claim, app)| {
+                let pod = run.join("pods").join(claim);
+                std::fs::create_dir_all(&pod).unwrap();
+                std::fs::write(pod.join(CHECKPOINT_NAME), ended::tests::checkpoint(app, 0))
+                    .unwrap();
+                place(&state, &pod).unwrap();
+                logs.join(claim).join("logs")
+            });
+        place(&state, &chatty).unwrap();
+        let write = |path: PathBuf, bytes: usize| {
+            std::fs::write(&path, vec![b'x'; bytes]).unwrap();
+            path
         };
-        assert_eq!(bound(1_000_000), (true, true, true, false));
-        assert_eq!(bound(94_000), (false, true, true, false), "who has ended goes first");
-        assert_eq!(bound(35_000), (false, true, false, true), "what is being written stays");
-        assert_eq!(bound(1_000_000), (false, true, false, false));
+        let neighbours =
+            [quiet.join("main.log.1"), crashed.join("main.log")].map(|it| write(it, 4_000));
+        let replaced = write(replaced.join("main.log"), 10_000);
+        for claim in ["c3", "c4"] {
+            std::fs::remove_dir_all(run.join("pods").join(claim)).unwrap();
+        }
+        let own = ["main.log.2", "main.log.1", "main.log"]
+            .map(|name| write(chatty.join("logs").join(name), 60_000));
+        let markers = [logs.join("c1"), logs.join("c2"), logs].map(|it| it.join(CROWDED_NAME));
+        let mut janitor = Janitor::new(&state, &run);
+        let mut bound = |allowed| {
+            janitor.bound(janitor.survey(UNIX_EPOCH, true).unwrap(), allowed).unwrap();
+            let exist = |paths: &[PathBuf]| {
+                paths.iter().map(|it| if it.exists() { 'x' } else { '-' }).collect()
+            };
+            let all: [String; 4] =
+                [&neighbours[..], std::slice::from_ref(&replaced), &own, &markers].map(exist);
+            all.join(" ")
+        };
+        assert_eq!(bound(1_000_000), "xx x xxx ---");
+        assert_eq!(bound(190_000), "xx - -xx ---");
+        assert_eq!(bound(50_000), "xx - --x x--", "only its own shim is told");
+        assert_eq!(bound(50_000), "-- - --x xxx", "that shim has not shrunk its log");
+        assert_eq!(bound(1_000_000), "-- - --x ---");
+        let Reading { used, max, refused, holder, .. } = janitor.reading();
+        assert!((60_000..70_000).contains(&used));
+        assert_eq!((max, refused, holder), (1_000_000, 3, Some(Holder::App("shop/web".into()))));
         std::fs::remove_dir_all(&top).unwrap();
     }
 

@@ -17,10 +17,10 @@ const CHECK_EVERY_BYTES: u64 = 64 << 10;
 const FILE_BYTES: u64 = 64 << 10;
 const FILES: u32 = 2;
 
-/// A marker file that exists while a node's logs exceed their total limit. It is in the directory
-/// of all logs, two levels above a container's.
+/// A marker file that exists while a node's logs exceed their total limit. One level above a
+/// container's directory it concerns that pod, and two levels above it concerns all.
 pub const CROWDED_NAME: &str = "crowded";
-const CROWDED_PATH: &str = "../../crowded";
+const CROWDED_PATHS: [&str; 2] = ["../crowded", "../../crowded"];
 
 /// The bytes that logs leave free on a file system of this size.
 #[must_use]
@@ -62,5 +62,6 @@ fn is_scarce(dir: impl AsFd) -> bool {
             (seen.f_blocks.saturating_mul(block), seen.f_bavail.saturating_mul(block));
         free < left_free(size) || seen.f_ffree < (seen.f_files / FREE_PART).min(FREE_INODES_MAX)
     });
-    full || rustix::fs::accessat(&dir, CROWDED_PATH, Access::EXISTS, AtFlags::empty()).is_ok()
+    let exists = |path| rustix::fs::accessat(&dir, path, Access::EXISTS, AtFlags::empty()).is_ok();
+    full || CROWDED_PATHS.into_iter().any(exists)
 }

@@ -116,12 +116,14 @@ fn where_logs_are_crowded_each_keeps_its_last_lines_alone() {
         |lines: u32| (0..lines).for_each(|_| w.feed(Stream::Stdout, line.as_bytes(), 1));
     write(6000);
     assert!(held() > 3 << 20, "{}", held());
-    std::fs::write(top.join(CROWDED_NAME), "").expect("mark");
-    write(300);
-    assert!((1_000..200_000).contains(&held()), "{}", held());
-    std::fs::remove_file(top.join(CROWDED_NAME)).expect("mark");
-    write(2000);
-    assert!(held() > 1 << 20, "{}", held());
+    for marker in [top.join(CROWDED_NAME), top.join("claim").join(CROWDED_NAME)] {
+        std::fs::write(&marker, "").expect("mark");
+        write(300);
+        assert!((1_000..200_000).contains(&held()), "{}", held());
+        std::fs::remove_file(&marker).expect("mark");
+        write(2000);
+        assert!(held() > 1 << 20, "{}", held());
+    }
     std::fs::remove_dir_all(top).expect("clean up");
 }
 
