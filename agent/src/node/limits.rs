@@ -29,14 +29,10 @@ impl Limits {
     }
 
     /// The readings of all limits of the node.
-    fn read(
-        &mut self,
-        _network: &Network,
-        _pods: &LocalPods,
-        _services: &Services,
-    ) -> Vec<Reading> {
+    fn read(&mut self, _network: &Network, pods: &LocalPods, services: &Services) -> Vec<Reading> {
         let sources = self.sources.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let mut readings = Vec::new();
+        let mut readings = services.limits();
+        readings.extend(super::pods::host_network::relay_limits(pods));
         sources.retain(|source| source.upgrade().map(|it| readings.push(it.reading())).is_some());
         readings
     }

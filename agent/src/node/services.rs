@@ -143,6 +143,12 @@ impl Services {
         self.dns.as_ref().map(Server::stats).unwrap_or_default()
     }
 
+    /// The readings of the name server, the ingress and the relay for IPv6.
+    pub(super) fn limits(&self) -> Vec<limits::Reading> {
+        let dns = self.dns.iter().flat_map(Server::limits);
+        dns.chain(self.ingress.limits()).chain(self.edge.ipv6.limit()).collect()
+    }
+
     /// Schedules an update of ports, ingress and DNS clients. Changed apps schedule their own.
     pub(super) fn schedule_update(&mut self) {
         self.backlog.is_due = true;

@@ -64,6 +64,7 @@ mod scheduling;
 mod serve;
 mod sessions;
 mod several;
+mod shared_limits;
 mod sites;
 mod source_objects;
 mod support;

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 
 use events::Event;
+use limits::{Holder, Reading};
 use listeners::relay::{Plan, Relay};
 use sched::spec::host_access::{API, GATEWAY};
 
@@ -45,6 +46,18 @@ pub(in crate::node) fn update_relays(pods: &LocalPods, cluster: &Cluster) {
         });
         relay.apply(Plan { ports: ports.collect(), addresses: None });
     }
+}
+
+/// The reading of each pod's relay.
+pub(in crate::node) fn relay_limits(pods: &LocalPods) -> impl Iterator<Item = Reading> {
+    pods.pods.values().filter_map(|pod| {
+        let (mut reading, ip) = (pod.relay.as_ref()?.reading(), pod.checkpoint.addr.ip4);
+        // The relay knows the port only at the node's address.
+        if let Some(Holder::Port { port, .. }) = &mut reading.holder {
+            port.set_ip(ip);
+        }
+        Some(Reading { instance: ip.to_bits(), ..reading })
+    })
 }
 
 /// The addresses of the pods that may connect to the node's servers.

@@ -59,6 +59,10 @@ impl Ingress {
             || !self.state.closed.is_empty()
     }
 
+    pub(super) fn limits(&self) -> impl Iterator<Item = limits::Reading> {
+        self.supervisor.iter().flat_map(|supervisor| supervisor.limits(&self.state))
+    }
+
     pub(super) fn invalidate(&mut self) {
         (self.acme_hosts, self.endpoints) = (None, None);
     }

@@ -61,6 +61,10 @@ impl Ipv6 {
         }
     }
 
+    pub(super) fn limit(&self) -> Option<limits::Reading> {
+        self.relay.as_ref().map(Relay::reading)
+    }
+
     pub(super) fn poll(&self, out: &mut Outbox) {
         match self.relay.as_ref().map(Relay::problem) {
             Some(Some(error)) => drop(out.set_condition(&Condition::Ipv6PortsFailed { error })),
