@@ -1,4 +1,5 @@
-//! Deletes stale UDP conntrack entries when published ports change.
+//! The host's conntrack table: its size, and the deletion of stale UDP entries when published ports
+//! change.
 //!
 //! The kernel applies NAT rules to the first packet of a flow and reuses the result for the rest. A
 //! UDP flow has no end: a client that keeps sending from one port keeps its entry and never reaches
@@ -87,6 +88,15 @@ pub(crate) fn delete_stale(ports: &[PortMapping], range: Range4) -> io::Result<(
         }
     }
     Ok(())
+}
+
+/// The table's entries, and the most that it may have. `None` if it has no limit.
+pub(crate) fn usage() -> Option<(u32, u32)> {
+    let read = |name: &str| {
+        let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
+        std::fs::read_to_string(path).ok()?.trim().parse().ok()
+    };
+    read("count").zip(read("max").filter(|max| *max > 0))
 }
 
 /// Only local addresses can be bound.

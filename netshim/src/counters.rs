@@ -2,6 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use limits::Limit;
+
+use crate::gauges::{Gauge, LIMITS, Owner};
+
 macro_rules! counters {
     ($(#[$doc:meta])* $kind:ident { $($(#[$vdoc:meta])* $variant:ident = $name:literal,)* }) => {
         $(#[$doc])*
@@ -45,7 +49,7 @@ counters! {
         /// The service has no backend, or the packet belongs to no known connection. The sender is
         /// notified at once.
         NoBackend = "no_backend",
-        /// A new connection to a service while the table is full of connections in use.
+        /// A new connection of a pod or port that has used up its share of the connection table.
         FlowsFull = "flows_full",
         /// Denied by the network policy of the sender or the receiver.
         Policy = "policy",
@@ -82,6 +86,8 @@ counters! {
         TunFailed = "tun_failed",
         /// A pod has exceeded its rate of DNS queries.
         DnsLimit = "dns_limit",
+        /// It waited in the longest queue, when the overlay or the link could not keep up.
+        QueueFull = "queue_full",
     }
 }
 
@@ -118,9 +124,21 @@ counters! {
 pub(crate) struct Counters {
     drops: [AtomicU64; DropReason::ALL.len()],
     counts: [AtomicU64; Count::ALL.len()],
+    limits: [Gauge; LIMITS.len()],
 }
 
 impl Counters {
+    /// The gauge of one of [`LIMITS`].
+    #[inline]
+    pub(crate) fn limit(&self, limit: Limit) -> &Gauge {
+        &self.limits[LIMITS.iter().position(|it| *it == limit).unwrap_or(0)]
+    }
+
+    /// Notes that a limit has refused or evicted something of `owner`.
+    pub(crate) fn refuse(&self, limit: Limit, owner: Option<Owner>) {
+        self.limit(limit).refuse(owner);
+    }
+
     pub(crate) fn dropped(&self, why: DropReason) {
         self.dropped_many(why, 1);
     }

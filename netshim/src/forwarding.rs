@@ -190,7 +190,7 @@ impl Routes {
         self.egress && addr.is_ipv4() && !self.in_overlay(addr) && !wire::is_martian(addr)
     }
 
-    fn is_mine(&self, addr: IpAddr) -> bool {
+    pub(crate) fn is_mine(&self, addr: IpAddr) -> bool {
         match addr {
             IpAddr::V4(a) => self.prefix4.is_some_and(|p| p.contains(a)),
             IpAddr::V6(a) => self.prefix6.contains(a),
@@ -263,7 +263,7 @@ impl Pods {
         same.then_some(PodId(host))
     }
 
-    fn get(&self, id: PodId) -> Option<PodAddr> {
+    pub(crate) fn get(&self, id: PodId) -> Option<PodAddr> {
         *self.by_host.get(usize::from(id.0))?
     }
 }

@@ -5,12 +5,15 @@
 //! peer it is fragmented again.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::ops::Range;
 
+use limits::Limit;
 use smoltcp::wire::Ipv4Packet;
 
 use crate::counters::{Counters, DropReason};
 use crate::forwarding::End;
+use crate::gauges::Owner;
 use crate::wire::{self, Inner};
 
 /// Incomplete datagrams, of up to 64 KiB each. One more evicts the oldest of the sender that has
@@ -25,7 +28,7 @@ const TIMEOUT_US: u64 = 2_000_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Key {
     from: End,
-    addresses: [std::net::IpAddr; 2],
+    addresses: [IpAddr; 2],
     protocol: u8,
     id: u16,
 }
@@ -116,13 +119,25 @@ impl Reassembly {
         let evicted = || self.0.iter().enumerate().rev().max_by_key(|(_, d)| share(d));
         let is_full = self.0.len() >= DATAGRAMS_MAX;
         if let Some(at) = stale.or_else(|| Some(is_full.then(evicted)??.0)) {
-            self.0.remove(at);
+            let lost = self.0.remove(at).filter(|_| stale.is_none());
             counters.dropped(DropReason::Incomplete);
+            if let Some(Key { from, addresses: [IpAddr::V4(source), _], .. }) =
+                lost.map(|it| it.key)
+            {
+                let is_pod = matches!(from, End::Pod(_));
+                counters.refuse(Limit::Fragments, is_pod.then_some(Owner::Pod(source)));
+            }
         }
         let (header, payload, received, len) = Default::default();
         let until_us = now_us + TIMEOUT_US;
         self.0.push_back(Datagram { key, until_us, header, payload, received, len });
         self.0.len() - 1
+    }
+
+    /// Updates the counters that say how full it is.
+    pub(crate) fn report(&self, counters: &Counters) {
+        counters.limit(Limit::Fragments).set_used(self.0.len() as u64);
+        counters.limit(Limit::Fragments).set_max(DATAGRAMS_MAX as u64);
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {

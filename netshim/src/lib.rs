@@ -20,6 +20,7 @@
 //! | [`addr`], [`ipam`] | node prefixes, their allocation, pod addresses | no |
 //! | `forwarding`, [`policy`] | routing of inner packets, ICMP errors, network policy | no |
 //! | [`service`] | load balancing of an app's address over its replicas | no |
+//! | `connections`, `gauges` | the connection table; how full the overlay's limits are | no |
 //! | [`sites`] | aliases of other sites' addresses, and the filter for their packets | no |
 //! | `session`, [`keys`] | handshakes, keys, replay windows | no |
 //! | `gso`, `wire` | segmentation and coalescing, packet formats | no |
@@ -46,6 +47,9 @@
 //!   `split_and_join_are_inverse`, `a_peers_metadata_is_validated`.
 //! - A path with a smaller MTU than the pods' carries all their traffic at full speed:
 //!   `each_size_is_found_to_the_byte`, `tests/it/mtu.rs`.
+//! - No established connection is evicted, and every entry expires:
+//!   `connections::tests::the_table_behaves_like_its_model`.
+//! - A quiet pod waits for one turn of a busy one at most: `overlay::turns::tests`.
 //! - Two nodes do not keep one IPv4 prefix: `claims_converge`.
 //! - No call changes the caller's network namespace: `the_caller_stays_in_its_namespace`.
 //! - Every queue, table and rate is bounded; each `*_MAX` constant documents what happens at the
@@ -59,6 +63,7 @@
 #[macro_use]
 extern crate skip;
 
+mod connections;
 mod conntrack;
 mod counters;
 mod error;
@@ -66,6 +71,7 @@ mod forwarding;
 mod fragments;
 #[doc(hidden)]
 pub mod fuzz;
+mod gauges;
 mod gso;
 pub mod ipam;
 pub mod keys;

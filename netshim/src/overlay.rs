@@ -6,15 +6,16 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
-use std::time::Instant;
 
 use compact::{BTreeMap, BTreeSet, Sort as _};
 use crossbeam_channel::{Receiver, Sender, TrySendError};
+use limits::{Limit, Reading};
 use mio::{Poll, Waker};
 
 use crate::addr::{Prefix4, Prefix6, Range4};
 use crate::counters::{Counters, Stats};
 use crate::forwarding::{self, OwnPrefixes, Path, Pods, Routes};
+use crate::gauges::LIMITS;
 use crate::ipam::PodAddr;
 use crate::keys::{Psk, PublicKey, SecretKey};
 use crate::pmtu::PathState;
@@ -23,11 +24,15 @@ use crate::service::{Table, TableUpdate};
 use crate::session::PEERS_MAX;
 use crate::session::{Identity, Sessions};
 pub use crate::session::{Nat, PathSignal};
-use crate::{Error, podnet, sys};
+use crate::{Error, conntrack, podnet, sys};
 
+mod descriptors;
 mod engine;
+mod fair_queue;
+mod flow_file;
 mod links;
 mod thread;
+mod turns;
 
 use engine::Engine;
 pub(crate) use engine::fuzz;
@@ -107,6 +112,8 @@ pub struct Overlay {
     counters: Arc<Counters>,
     shared: Arc<SharedStatus>,
     list: Mutex<RouteInputs>,
+    /// The calls of [`Overlay::limits`].
+    readings: AtomicU64,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -121,6 +128,7 @@ enum Command {
     ServicesUpdate(Box<TableUpdate>),
     Rules(Box<Rules>),
     Flows(File),
+    ConntrackMax(u32),
     Ping(PublicKey),
     Sites(Box<crate::sites::Table>),
     // The node's end of the socket pair to its links.
@@ -190,16 +198,18 @@ impl Overlay {
             names: false,
             mtu: config.mtu,
         };
-        let engine = Engine::new(path, sessions, counters.clone(), rng, 0);
+        let memory_bytes = sys::memory_bytes();
+        let engine = Engine::new(path, sessions, counters.clone(), rng, memory_bytes);
+        let queue_bytes = engine::queue_bytes_max(memory_bytes);
+        counters.limit(Limit::ReceiveQueue).set_max(queue_bytes as u64);
         let data = DataThread::new(Parts {
             poll,
             udp,
             engine,
             commands: inbox,
             closed: graveyard,
-            counters: counters.clone(),
+            turns: turns::Turns::new(queue_bytes),
             shared: shared.clone(),
-            start: Instant::now(),
         })
         .map_err(thread_error("add the overlay's UDP socket to epoll"))?;
         let thread = std::thread::Builder::new()
@@ -207,8 +217,8 @@ impl Overlay {
             .spawn(move || data.run())
             .map_err(thread_error("start"))?;
         let list = Mutex::new(RouteInputs { own, public_key, peers: Vec::new() });
-        let thread = Some(thread);
-        Ok(Self { local_addr, commands, waker, closed, counters, shared, list, thread })
+        let (thread, readings) = (Some(thread), AtomicU64::new(0));
+        Ok(Self { local_addr, commands, waker, closed, counters, shared, list, readings, thread })
     }
 
     pub fn local_addr(&self) -> SocketAddr {
@@ -392,6 +402,8 @@ impl Overlay {
     /// # Errors
     /// [`Error::Stopped`], [`Error::Full`].
     pub fn set_egress(&self, egress: bool) -> Result<(), Error> {
+        // The firewall's rules have loaded the kernel's module.
+        self.read_conntrack();
         let mut list = self.list();
         list.own.egress = egress;
         self.send_list(&list)
@@ -404,6 +416,24 @@ impl Overlay {
         stats.sessions = self.shared.sessions.load(Relaxed);
         stats.gso = self.shared.gso.load(Relaxed);
         stats
+    }
+
+    /// How full each limit is, and who has last run into it.
+    pub fn limits(&self) -> Vec<Reading> {
+        if self.readings.fetch_add(1, Relaxed).is_multiple_of(CONNTRACK_EVERY) {
+            self.read_conntrack();
+        }
+        LIMITS.into_iter().map(|limit| self.counters.limit(limit).reading(limit)).collect()
+    }
+
+    /// It also tells the data thread of a new size.
+    fn read_conntrack(&self) {
+        let Some((used, max)) = conntrack::usage() else { return };
+        let gauge = self.counters.limit(Limit::Conntrack);
+        gauge.set_used(used.into());
+        if gauge.max() != u64::from(max) && self.send(Command::ConntrackMax(max)).is_ok() {
+            gauge.set_max(max.into());
+        }
     }
 
     fn list(&self) -> MutexGuard<'_, RouteInputs> {
@@ -449,6 +479,8 @@ impl std::ops::Drop for Overlay {
 pub const COMMANDS_MAX: usize = 1_024;
 /// IPv6's minimum MTU, which applies to pods and to the path between nodes.
 pub const LINK_MTU_MIN: u16 = 1_280;
+/// The host's conntrack table is read for one in so many readings of the limits.
+const CONNTRACK_EVERY: u64 = 10;
 /// A datagram must fit a batch.
 const MTU_MAX: u16 = 9_900;
 /// Socket buffers: some tens of large packets.

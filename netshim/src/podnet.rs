@@ -130,7 +130,8 @@ fn create_here(config: &PodConfig) -> Result<PodNet, Error> {
 
     let tun = open_tun(POD_INTERFACE, config.offload, &mut missing)?;
     let eth0 = index_of(POD_INTERFACE)?;
-    link_up(&mut netlink, eth0, POD_INTERFACE, config.mtu, config.mtu)?;
+    let limits = (QUEUE_LEN_MAX, crate::overlay::batch_segments(config.mtu));
+    link_up(&mut netlink, eth0, POD_INTERFACE, config.mtu, limits)?;
     let [any4, any6] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
     add_address(&mut netlink, eth0, config.ip4.into())?;
     add_route(&mut netlink, eth0, any4, 0, config.ip4.into())?;
@@ -256,7 +257,10 @@ pub fn update_host(config: &HostConfig) -> Result<(), Error> {
     let _ = std::fs::write("/proc/sys/net/ipv6/conf/mesh0/addr_gen_mode", "1");
     accept_loopback(HOST_INTERFACE)?;
     crate::nft::forward_from_pods()?;
-    link_up(&mut netlink, mesh0, HOST_INTERFACE, HOST_MTU, config.mtu)?;
+    // Outside clients choose the size of their packets, and the kernel would cut one with more
+    // segments than this into single ones.
+    let limits = (host_queue_len(), crate::gso::SEGMENTS_MAX as u32);
+    link_up(&mut netlink, mesh0, HOST_INTERFACE, HOST_MTU, limits)?;
     // Only the sender may fragment IPv6. Without this sysctl it learns the size from an ICMP error.
     let _ = std::fs::write("/proc/sys/net/ipv6/conf/mesh0/mtu", config.mtu.to_string());
     let wanted = config.addresses();
@@ -450,6 +454,12 @@ pub(crate) fn adopt(tun: &OwnedFd) -> Result<bool, Error> {
     Ok(info.vnet_hdr)
 }
 
+/// All outside clients share the queue of `mesh0`. The data thread keeps it short, but a flood must
+/// not fill it while that thread waits for a CPU. A packet may have 64 KiB.
+fn host_queue_len() -> u32 {
+    (sys::memory_bytes() >> 20).clamp(QUEUE_LEN_MAX.into(), 16_384) as u32
+}
+
 fn have_ipv6() -> bool {
     Path::new("/proc/sys/net/ipv6").exists()
 }
@@ -481,12 +491,12 @@ fn link_up(
     index: u32,
     name: &str,
     mtu: u16,
-    segment_bytes: u16,
+    (queue_len, segments): (u32, u32),
 ) -> Result<(), Error> {
     let settings = LinkSettings {
         mtu: Some(mtu),
-        queue_len: Some(QUEUE_LEN_MAX),
-        gso_max_segments: Some(crate::overlay::batch_segments(segment_bytes)),
+        queue_len: Some(queue_len),
+        gso_max_segments: Some(segments),
     };
     netlink.link_up(index, settings).map_err(|errno| Error::Netlink {
         op: "bring up network interface",

@@ -14,13 +14,6 @@ use compact::BTreeSet;
 use crate::addr::Prefix4;
 use crate::wire::{Inner, PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP};
 
-/// The limit on tracked UDP flows. A further datagram is sent, but its reply is dropped.
-pub const TRACKED_FLOWS_MAX: usize = 16_384;
-/// How long a reply is accepted; the same as the UDP timeout of services.
-const REPLY_TIMEOUT_US: u64 = 180_000_000;
-/// The interval between sweeps for expired entries while the table is full.
-const SWEEP_US: u64 = 1_000_000;
-
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
 
@@ -137,35 +130,30 @@ impl Rules {
     }
 }
 
-/// Protocol, source and destination.
-type FlowKey = (u8, (IpAddr, u16), (IpAddr, u16));
-
-/// A tracked UDP flow whose replies are allowed.
-#[derive(Debug, Clone, Copy)]
-struct TrackedFlow {
-    until_us: u64,
-    /// The sender and the receiver of the request.
-    parties: [Party; 2],
+/// Whether the rules let the replies to an allowed packet pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replies {
+    Allowed,
+    /// Only an entry in the connection table admits them.
+    NeedEntry,
 }
 
-/// The rules and the tracked UDP flows.
+/// Whether no packet of this protocol can be told to open a flow.
+pub(crate) fn is_datagram(inner: &Inner) -> bool {
+    !matches!(inner.protocol, PROTOCOL_TCP | PROTOCOL_ICMP | PROTOCOL_ICMPV6)
+}
+
+/// The rules, as packets are checked against them.
 #[derive(Debug, Default)]
 pub(crate) struct Policy {
     rules: Rules,
-    answers: HashMap<FlowKey, TrackedFlow>,
-    swept_us: u64,
 }
 
 impl Policy {
-    /// Replaces the rules. Flows of removed pods are dropped, so that the next pod with the same
-    /// address does not inherit them.
-    pub(crate) fn set(&mut self, rules: Rules) {
+    /// Replaces the rules, and returns the pods that are no longer in them.
+    pub(crate) fn set(&mut self, rules: Rules) -> Vec<Ipv4Addr> {
         let old = std::mem::replace(&mut self.rules, rules);
-        let gone = |party: &Party| match party {
-            Party::Pod(ip) => old.pods.contains_key(ip) && !self.rules.pods.contains_key(ip),
-            Party::Outside(_) | Party::OutsideIpv6 | Party::Nobody => false,
-        };
-        self.answers.retain(|_, answer| !answer.parties.iter().any(gone));
+        old.pods.into_keys().filter(|ip| !self.rules.pods.contains_key(ip)).collect()
     }
 
     pub(crate) fn is_host_client(&self, pod: IpAddr) -> bool {
@@ -212,68 +200,28 @@ impl Policy {
     ///
     /// # Errors
     /// The reason to drop the packet.
-    pub(crate) fn pass(
-        &mut self,
-        now_us: u64,
+    pub(crate) fn check(
+        &self,
         inner: &Inner,
         packet: &[u8],
         party: impl Fn(IpAddr) -> Party,
-    ) -> Result<(), PolicyDenial> {
+    ) -> Result<Replies, PolicyDenial> {
         let byte = |at: usize| packet.get(inner.header_len + at).copied().unwrap_or_default();
         let begins = match inner.protocol {
             PROTOCOL_TCP => byte(13) & (SYN | ACK) == SYN,
             PROTOCOL_ICMP => byte(0) == 8,
             PROTOCOL_ICMPV6 => byte(0) == 128,
-            _ => return self.datagram(now_us, inner, party),
+            _ => true,
         };
         if !begins {
-            return Ok(());
+            return Ok(Replies::Allowed);
         }
-        // A ping has no port, so it passes if any port is allowed.
-        let port = inner.ports.map(|(_, port)| port);
-        self.rules.judge(party(inner.source), party(inner.destination), port)
-    }
-
-    fn datagram(
-        &mut self,
-        now_us: u64,
-        inner: &Inner,
-        party: impl Fn(IpAddr) -> Party,
-    ) -> Result<(), PolicyDenial> {
-        let (source, destination) = inner.ports.unwrap_or_default();
-        let (from, to) = ((inner.source, source), (inner.destination, destination));
+        // A ping or a fragmented IPv6 datagram shows no port, so it passes if any port is allowed.
+        let (source, destination) = inner.ports.unzip();
         let (sender, receiver) = (party(inner.source), party(inner.destination));
-        // A fragmented IPv6 datagram shows no ports, so it may be for any.
-        let ports = inner.ports.unzip();
-        match self.rules.judge(sender, receiver, ports.1) {
-            Ok(()) => {
-                if self.rules.judge(receiver, sender, ports.0).is_err() {
-                    let parties = [sender, receiver];
-                    self.track_flow(now_us, (inner.protocol, to, from), parties);
-                    // A fragmented reply shows no ports.
-                    self.track_flow(now_us, (inner.protocol, (to.0, 0), (from.0, 0)), parties);
-                }
-                Ok(())
-            }
-            Err(why) => match self.answers.get(&(inner.protocol, from, to)) {
-                Some(answer) if now_us < answer.until_us => Ok(()),
-                _ => Err(why),
-            },
-        }
-    }
-
-    fn track_flow(&mut self, now_us: u64, way: FlowKey, parties: [Party; 2]) {
-        if self.answers.len() >= TRACKED_FLOWS_MAX && !self.answers.contains_key(&way) {
-            if now_us < self.swept_us + SWEEP_US {
-                return;
-            }
-            self.swept_us = now_us;
-            self.answers.retain(|_, answer| now_us < answer.until_us);
-            if self.answers.len() >= TRACKED_FLOWS_MAX {
-                return;
-            }
-        }
-        self.answers.insert(way, TrackedFlow { until_us: now_us + REPLY_TIMEOUT_US, parties });
+        self.rules.judge(sender, receiver, destination)?;
+        let needs_entry = is_datagram(inner) && self.rules.judge(receiver, sender, source).is_err();
+        Ok(if needs_entry { Replies::NeedEntry } else { Replies::Allowed })
     }
 }
 
@@ -352,58 +300,20 @@ mod tests {
     }
 
     #[test]
-    fn replies_pass_but_do_not_open_flows() {
+    fn only_packets_that_may_open_a_flow_are_judged() {
         let mut policy = Policy::default();
         assert!(policy.is_open());
         policy.set(rules());
-        let mut pass = |now_us, protocol, from, to, flags| {
+        let check = |protocol, from, to, flags| {
             let bytes = packet(protocol, from, to, flags);
-            let inner = Inner::parse(&bytes).unwrap();
-            policy.pass(now_us, &inner, &bytes, party)
+            policy.check(&Inner::parse(&bytes).unwrap(), &bytes, party)
         };
         let (web, other, db) = ((WEB, 4000), (OTHER, 4000), (DB, 53));
-        assert_eq!(pass(0, PROTOCOL_TCP, other, db, SYN), Err(PolicyDenial::Receiver));
-        assert_eq!(pass(0, PROTOCOL_TCP, web, db, SYN), Ok(()));
-        assert_eq!(pass(0, PROTOCOL_TCP, db, web, SYN | ACK), Ok(()));
-        // The web app may not open a flow to the other one, but may reply to it.
-        assert_eq!(pass(0, PROTOCOL_UDP, web, other, 0), Err(PolicyDenial::Sender));
-        assert_eq!(pass(0, PROTOCOL_UDP, other, web, 0), Ok(()));
-        assert_eq!(pass(1, PROTOCOL_UDP, web, other, 0), Ok(()));
-        assert_eq!(pass(1, PROTOCOL_UDP, web, (OTHER, 4001), 0), Err(PolicyDenial::Sender));
-        assert_eq!(
-            pass(REPLY_TIMEOUT_US, PROTOCOL_UDP, web, other, 0),
-            Err(PolicyDenial::Sender),
-            "too late"
-        );
-    }
-
-    #[test]
-    fn an_answer_is_not_for_the_next_pod_with_the_address() {
-        let mut policy = Policy::default();
-        policy.set(rules());
-        let udp = |policy: &mut Policy, from, to| {
-            let bytes = packet(PROTOCOL_UDP, (from, 4000), (to, 4000), 0);
-            policy.pass(0, &Inner::parse(&bytes).unwrap(), &bytes, party)
-        };
-        assert_eq!(udp(&mut policy, OTHER, WEB), Ok(()));
-        policy.set(rules());
-        assert_eq!(udp(&mut policy, WEB, OTHER), Ok(()), "it is awaited still");
-        let mut ended = rules();
-        ended.pods.remove(&OTHER);
-        policy.set(ended);
-        policy.set(rules());
-        assert_eq!(udp(&mut policy, WEB, OTHER), Err(PolicyDenial::Sender));
-    }
-
-    #[test]
-    fn tracked_flows_are_bounded() {
-        let mut policy = Policy::default();
-        policy.set(rules());
-        for port in 0..u16::MAX {
-            let bytes = packet(PROTOCOL_UDP, (OTHER, port), (WEB, 53), 0);
-            let inner = Inner::parse(&bytes).unwrap();
-            assert_eq!(policy.pass(0, &inner, &bytes, party), Ok(()));
-        }
-        assert_eq!(policy.answers.len(), TRACKED_FLOWS_MAX);
+        assert_eq!(check(PROTOCOL_TCP, other, db, SYN), Err(PolicyDenial::Receiver));
+        assert_eq!(check(PROTOCOL_TCP, web, db, SYN), Ok(Replies::Allowed));
+        assert_eq!(check(PROTOCOL_TCP, db, web, SYN | ACK), Ok(Replies::Allowed));
+        assert_eq!(check(PROTOCOL_UDP, web, other, 0), Err(PolicyDenial::Sender));
+        assert_eq!(check(PROTOCOL_UDP, other, web, 0), Ok(Replies::NeedEntry));
+        assert_eq!(check(PROTOCOL_UDP, web, db, 0), Ok(Replies::Allowed));
     }
 }

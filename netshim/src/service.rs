@@ -16,52 +16,35 @@
 //! An external client enters through a published port. The entry node then tracks the connection,
 //! and the replica's node remembers where to return replies (`external_request`), so
 //! the replica sees the client's real address. If two connections would look the same to a replica,
-//! the later one gets another source port (`flows.rs`).
+//! the later one gets another source port (`connections.rs`).
 //!
 //! This module does no IO, and handles TCP and UDP over IPv4.
-//!
-//! The table holds [`FLOWS_MAX`] connections. Closed ones expire soon; idle ones are evicted only
-//! when it is full.
 
-use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use crate::addr::Affinity;
+use crate::connections::{Connections, Direction, Flow, Key, Kind, Segment, ShareFull, State};
 use crate::forwarding::End;
 use crate::session::PeerId;
 use crate::wire::{Inner, PROTOCOL_TCP, PROTOCOL_UDP};
 
 mod backend;
-mod flows;
+mod cleanup;
 #[allow(clippy::indexing_slicing)] // Operations of six bytes.
 pub(crate) mod fuzz;
-mod persist;
 
 pub use backend::{Backend, Condition, Conditions, FAR, REMOTE};
 use compact::{BTreeMap, BTreeSet};
-use flows::{ENDED, Flow, Flows, Key, Kind};
-pub use persist::{ConnectionEntry, kept};
 
-/// The limit on a node's connections, in the client's and the replica's role together.
-pub const FLOWS_MAX: usize = 65_536;
+pub use crate::connections::{ConnectionEntry, kept};
+
 /// A repeated SYN counts as a retransmission after this time. Earlier, it is a duplicate.
 const RETRANSMIT_US: u64 = 200_000;
 /// A node that has not answered for this long is skipped.
 const SILENT_US: u64 = 300_000;
 /// A skipped node is tried again after this time, unless gossip has declared it dead.
 const SILENT_RETRY_US: u64 = 5_000_000;
-/// A younger connection is taken for a single request, which its client can repeat elsewhere.
-const REQUEST_US: u64 = 6_000_000;
-
-const FIN: u8 = 0x01;
-const SYN: u8 = 0x02;
-const RST: u8 = 0x04;
-const ACK: u8 = 0x10;
-
-/// The bits of [`Flow::ended`].
-const CLIENT: u8 = 1;
-const REPLICA: u8 = 2;
 
 /// An address and a port.
 pub type Place = (Ipv4Addr, u16);
@@ -134,8 +117,14 @@ pub(crate) enum Outward {
     Early,
     /// It belongs to no known connection; reset it so that the client reconnects.
     Unknown,
-    /// The table is full of connections in use.
+    /// The client's pod or the port has used up its share of the table.
     Full,
+}
+
+impl Outward {
+    fn of(flow: &Flow) -> Self {
+        Self::To(flow.backend, Some(flow.seen()).filter(|seen| *seen != flow.client))
+    }
 }
 
 /// A reset to send to a client.
@@ -156,126 +145,58 @@ pub(crate) struct Inward {
     pub(crate) to: Place,
     pub(crate) end: End,
     /// The connection's index in the table, valid until the next call.
-    pub(crate) flow: u32,
-}
-
-/// The relevant fields of a TCP header.
-#[derive(Debug, Clone, Copy)]
-struct Segment {
-    flags: u8,
-    has_data: bool,
-    /// The sequence number after its last byte.
-    end: u32,
-}
-
-impl Segment {
-    fn of(inner: &Inner, packet: &[u8]) -> Option<Self> {
-        let tcp = packet.get(inner.header_len..)?;
-        let [.., s0, s1, s2, s3, _, _, _, _, words, flags] = *tcp.first_chunk::<14>()?;
-        let payload = tcp.len().checked_sub(4 * usize::from(words >> 4))?;
-        let counted = u32::from(flags & SYN != 0) + u32::from(flags & FIN != 0);
-        // A packet is below 64 KiB.
-        let end = u32::from_be_bytes([s0, s1, s2, s3]).wrapping_add(payload as u32 + counted);
-        Some(Self { flags, has_data: payload > 0, end })
-    }
-
-    /// The sides of the connection that this segment closes, if `side` sent it.
-    fn ends(&self, side: u8) -> u8 {
-        match self.flags {
-            flags if flags & RST != 0 => ENDED,
-            flags if flags & FIN != 0 => side,
-            _ => 0,
-        }
-    }
+    pub(crate) flow: Option<u32>,
 }
 
 /// The services and this node's connection table.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Services {
     table: Table,
     /// Backends in other sites, by service address.
     remote: BTreeMap<Ipv4Addr, Service>,
-    flows: Flows,
+    pub(crate) connections: Connections,
+    cleanup: cleanup::Cleanup,
     /// The round-robin counter.
     turn: usize,
     /// Peers that have not replied since a SYN was sent to them.
     silent: BTreeMap<PeerId, u64>,
-    /// The time of the change of the table that is being applied.
-    pub(crate) now_us: u64,
 }
 
 impl Services {
-    /// Whether there is any service state. Otherwise packets skip the lookup.
+    pub(crate) fn new(connections: Connections) -> Self {
+        let (table, remote, cleanup, silent) = Default::default();
+        Self { table, remote, connections, cleanup, turn: 0, silent }
+    }
+
+    /// Whether any connection is translated. Otherwise packets skip the lookup.
     pub(crate) fn in_use(&self) -> bool {
-        !self.is_empty()
+        self.connections.has_translated()
     }
 
-    /// The number of tracked connections.
-    pub(crate) fn len(&self) -> usize {
-        self.flows.len()
+    /// As [`Connections::restore`].
+    pub(crate) fn restore(&mut self, now_us: u64, boot_s: u32, file: &[u8]) {
+        self.connections.restore(now_us, boot_s, file);
+        let flows = (0..).map_while(|at| self.connections.get(at));
+        let clients = flows.filter(|flow| matches!(flow.kind, Kind::Client { .. }));
+        clients.for_each(|flow| _ = self.cleanup.backends.insert(flow.backend.0));
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.flows.len() == 0
-    }
-
-    /// Restores the connections of an earlier agent and starts tracking changes. Returns `true` if
-    /// the file has another format and must be rewritten.
-    pub(crate) fn restore(&mut self, now_us: u64, file: &[u8]) -> bool {
-        self.flows.restore(now_us, file)
-    }
-
-    /// Calls `write` with the file offset and bytes of each changed entry.
-    pub(crate) fn changes(&mut self, write: impl FnMut(u64, &[u8])) {
-        self.flows.changes(write);
-    }
-
-    /// Replaces the services, and returns the resets for clients of removed replicas.
-    pub(crate) fn set(&mut self, table: Table) -> Vec<Reset> {
+    /// Replaces the services. [`Services::clean_up`] then resets the clients of removed replicas.
+    pub(crate) fn set(&mut self, table: Table) {
         self.table = table;
-        self.drop_orphaned_flows()
+        self.find_orphans();
     }
 
     /// As [`Services::set`], for the backends in other sites.
-    pub(crate) fn set_remote(&mut self, remote: BTreeMap<Ipv4Addr, Service>) -> Vec<Reset> {
+    pub(crate) fn set_remote(&mut self, remote: BTreeMap<Ipv4Addr, Service>) {
         self.remote = remote;
-        self.drop_orphaned_flows()
-    }
-
-    fn drop_orphaned_flows(&mut self) -> Vec<Reset> {
-        if self.is_empty() {
-            return Vec::new();
-        }
-        let services = self.table.services.values().chain(self.remote.values());
-        let there: HashSet<Ipv4Addr> =
-            services.flat_map(|s| s.backends.iter().map(|b| b.ip)).collect();
-        let mut resets = Vec::new();
-        // At most FLOWS_MAX.
-        for at in 0..self.flows.places() as u32 {
-            let Some(flow) = self.flows.get(at).copied() else { continue };
-            let Kind::Client { end, front } = flow.kind else { continue };
-            // An unanswered connection moves to another replica at its next retransmission.
-            if self.table.complete && !there.contains(&flow.backend.0) && flow.answered {
-                if flow.protocol == PROTOCOL_TCP && flow.ended != ENDED {
-                    let is_request = flow.awaits_data && self.now_us < flow.tried_us + REQUEST_US;
-                    let lost = self.table.lost.get(&flow.backend.0);
-                    if lost.is_some_and(|has_replacement| !(*has_replacement && is_request)) {
-                        continue;
-                    }
-                    let (to, sequence) = (flow.client, flow.sequence);
-                    resets.push(Reset { client: end, from: front, to, sequence });
-                }
-                self.flows.remove(at);
-            }
-        }
-        resets
+        self.find_orphans();
     }
 
     /// Like [`Services::set`], for a change of the current table.
-    pub(crate) fn update(&mut self, update: TableUpdate) -> Vec<Reset> {
-        let mut table = std::mem::take(&mut self.table);
-        table.apply(update);
-        self.set(table)
+    pub(crate) fn update(&mut self, update: TableUpdate) {
+        self.table.apply(update);
+        self.find_orphans();
     }
 
     /// Whether there is a service with this address.
@@ -319,23 +240,18 @@ impl Services {
             PROTOCOL_UDP => None,
             _ => return Outward::Refused,
         };
-        let opens = segment.is_none_or(|s| s.flags & (SYN | ACK | RST) == SYN);
-        let known = self.flows.of_client(Key::new(inner.protocol, client, front));
+        let opens = segment.is_none_or(|segment| segment.opens());
+        let key = Key::new(inner.protocol, client, front);
         let mut failed = None;
-        if let Some(at) = known
-            && let Some(flow) = self.flows.get_mut(at)
-        {
-            let waits = !flow.answered && now_us >= flow.tried_us + RETRANSMIT_US;
+        if let Some((at, flow)) = self.connections.find(Direction::Request, key) {
+            let waits = !flow.answered && flow.age_us(now_us) >= RETRANSMIT_US;
             let anew = segment.is_some() && flow.ended != 0;
             if !(opens && (waits || anew)) {
-                flow.last_us = now_us;
-                flow.awaits_data |= segment.is_some_and(|segment| segment.has_data);
-                let way = flow.way();
-                self.flows.end(at, segment.map_or(0, |segment| segment.ends(CLIENT)));
-                return way;
+                let passes = self.connections.observe(now_us, at, Direction::Request, segment);
+                return passes.map_or(Outward::Full, |_| Outward::of(&flow));
             }
             failed = waits.then_some(flow.backend.0);
-            self.flows.remove(at);
+            self.connections.remove(at);
         } else if !opens {
             return Outward::Unknown;
         }
@@ -372,25 +288,15 @@ impl Services {
         };
         let backend = (chosen.ip, chosen.port.map_or(service.1, u16::from));
         let kind = Kind::Client { end: from, front };
-        let flow = Flow {
-            kind,
-            protocol,
-            client,
-            seen: kind.seen(client, backend, client.1),
-            backend,
-            answered: false,
-            awaits_data: false,
-            ended: 0,
-            tried_us: now_us,
-            last_us: now_us,
-            sequence: 0,
-        };
-        let Some(flow) = self.flows.insert(now_us, flow) else { return Outward::Full };
+        let mut flow = Flow::new(now_us, kind, protocol, (client, backend));
+        flow.crosses_host |= end == End::Host;
+        let Ok((_, flow)) = self.connections.insert(now_us, flow) else { return Outward::Full };
+        self.cleanup.backends.insert(backend.0);
         if let End::Peer(peer) = end {
             // At most one entry a peer.
             self.silent.entry(peer).or_insert(now_us);
         }
-        flow.way()
+        Outward::of(&flow)
     }
 
     /// Picks the next of the best replicas. It avoids the failed one and its node, and silent or
@@ -444,26 +350,11 @@ impl Services {
     /// Handles a packet, from any source, that may be a reply to a local client.
     pub(crate) fn inward(&mut self, now_us: u64, inner: &Inner, packet: &[u8]) -> Option<Inward> {
         let (from, to) = places(inner)?;
-        let at = self.flows.of_replica(Key::new(inner.protocol, from, to))?;
-        let flow = self.flows.get_mut(at)?;
+        let (at, flow) =
+            self.connections.find(Direction::Reply, Key::new(inner.protocol, from, to))?;
         let Kind::Client { end, front } = flow.kind else { return None };
-        let first = !std::mem::replace(&mut flow.answered, true);
-        flow.last_us = now_us;
-        let answer = Inward { from: front, to: flow.client, end, flow: at };
-        if inner.protocol == PROTOCOL_TCP
-            && let Some(segment) = Segment::of(inner, packet)
-        {
-            // A retransmission may end before the latest segment.
-            if flow.sequence == 0 || segment.end.wrapping_sub(flow.sequence) < 1 << 31 {
-                flow.sequence = segment.end;
-            }
-            flow.awaits_data &= !segment.has_data;
-            self.flows.end(at, segment.ends(REPLICA));
-        }
-        if first {
-            self.flows.note(at);
-        }
-        Some(answer)
+        let at = self.connections.observe(now_us, at, Direction::Reply, Segment::of(inner, packet));
+        Some(Inward { from: front, to: flow.client, end, flow: at.ok() })
     }
 
     /// For a reply to a client at `end`: its source and destination as the replica sent it.
@@ -473,30 +364,21 @@ impl Services {
         protocol: u8,
         (front, client): (Place, Place),
     ) -> Option<(Place, Place)> {
-        let flow = self.flows.get(self.flows.of_client(Key::new(protocol, client, front))?)?;
-        (flow.kind == Kind::Client { end, front }).then_some((flow.backend, flow.seen))
+        let key = Key::new(protocol, client, front);
+        let (_, flow) = self.connections.find(Direction::Request, key)?;
+        (flow.kind == Kind::Client { end, front }).then_some((flow.backend, flow.seen()))
     }
 
     /// Handles a packet to a pod's own address. A SYN from the port of a closed service connection
     /// to that pod drops the old flow, which would otherwise capture the replies.
     pub(crate) fn direct(&mut self, inner: &Inner, packet: &[u8]) {
-        if inner.protocol == PROTOCOL_TCP
-            && Segment::of(inner, packet).is_some_and(|segment| segment.flags & (SYN | ACK) == SYN)
+        if Segment::of(inner, packet).is_some_and(|segment| segment.opens())
             && let Some((client, pod)) = places(inner)
-            && let Some(at) = self.flows.of_replica(Key::new(PROTOCOL_TCP, pod, client))
-            && self.flows.get(at).is_some_and(|flow| flow.ended != 0)
+            && let key = Key::new(PROTOCOL_TCP, pod, client)
+            && let Some((at, flow)) = self.connections.find(Direction::Reply, key)
+            && flow.ended != 0
         {
-            self.flows.remove(at);
-        }
-    }
-
-    /// Advances a flow's sequence number for coalesced segments. No other call may come between
-    /// this and [`Services::inward`].
-    pub(crate) fn advance(&mut self, flow: u32, sequence: u32) {
-        let Some(flow) = self.flows.get_mut(flow) else { return };
-        // As above.
-        if sequence.wrapping_sub(flow.sequence) < 1 << 31 {
-            flow.sequence = sequence;
+            self.connections.remove(at);
         }
     }
 
@@ -508,43 +390,32 @@ impl Services {
     }
 
     /// Handles an external client's packet that reached a local pod through the peer with this
-    /// gateway, where replies must return. Returns the source that the replica sees, or `None` if
-    /// the table is full.
+    /// gateway, where replies must return. Returns the source that the replica sees.
+    ///
+    /// # Errors
+    /// The packet must be dropped.
     pub(crate) fn external_request(
         &mut self,
         now_us: u64,
         gateway: Ipv4Addr,
-        inner: &Inner,
-        packet: &[u8],
-    ) -> Option<Place> {
-        let (client, backend) = places(inner)?;
-        let segment = Segment::of(inner, packet).filter(|_| inner.protocol == PROTOCOL_TCP);
+        (client, backend): (Place, Place),
+        (inner, packet): (&Inner, &[u8]),
+    ) -> Result<Place, ShareFull> {
+        let segment = Segment::of(inner, packet);
         let key = Key::new(inner.protocol, client, backend).by(gateway);
-        if let Some(at) = self.flows.of_client(key)
-            && let Some(flow) = self.flows.get_mut(at)
-        {
-            flow.last_us = now_us;
-            if segment.is_some_and(|s| s.flags & (SYN | ACK) == SYN) {
-                flow.ended = 0;
+        let (at, flow) = match self.connections.find(Direction::Request, key) {
+            Some(known) => known,
+            None => {
+                let kind = Kind::Replica { gateway };
+                let mut flow = Flow::new(now_us, kind, inner.protocol, (client, backend));
+                // The entry node knows the connection. If the replica does not, it resets it.
+                if segment.is_some_and(|segment| !segment.opens()) {
+                    (flow.state, flow.answered) = (State::Established, true);
+                }
+                self.connections.insert(now_us, flow)?
             }
-            let seen = flow.seen;
-            self.flows.end(at, segment.map_or(0, |segment| segment.ends(CLIENT)));
-            return Some(seen);
-        }
-        let flow = Flow {
-            kind: Kind::Replica { gateway },
-            protocol: inner.protocol,
-            client,
-            seen: client,
-            backend,
-            answered: true,
-            awaits_data: false,
-            ended: 0,
-            tried_us: now_us,
-            last_us: now_us,
-            sequence: 0,
         };
-        self.flows.insert(now_us, flow).map(|flow| flow.seen)
+        self.connections.observe(now_us, at, Direction::Request, segment).map(|_| flow.seen())
     }
 
     /// For a local pod's reply to an external client: an address of the peer to return it through,
@@ -556,17 +427,12 @@ impl Services {
         packet: &[u8],
     ) -> Option<(Ipv4Addr, Place)> {
         let (from, to) = places(inner)?;
-        let at = self.flows.of_replica(Key::new(inner.protocol, from, to))?;
-        let flow = self.flows.get_mut(at)?;
+        let (at, flow) =
+            self.connections.find(Direction::Reply, Key::new(inner.protocol, from, to))?;
         let Kind::Replica { gateway } = flow.kind else { return None };
-        flow.last_us = now_us;
-        let client = flow.client;
-        if inner.protocol == PROTOCOL_TCP
-            && let Some(segment) = Segment::of(inner, packet)
-        {
-            self.flows.end(at, segment.ends(REPLICA));
-        }
-        Some((gateway, client))
+        // If the entry is removed, it is the client's next packet that is dropped.
+        let _ = self.connections.observe(now_us, at, Direction::Reply, Segment::of(inner, packet));
+        Some((gateway, flow.client))
     }
 }
 

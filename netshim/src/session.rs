@@ -22,7 +22,7 @@ use rand::Rng;
 
 use crate::counters::DropReason;
 use crate::keys::{Psk, PublicKey, SecretKey};
-use crate::wire::{DATA_OVERHEAD, Kind, Meta};
+use crate::wire::{DATA_OVERHEAD, Inner, Kind, META_LEN, Meta};
 
 mod connect;
 mod data;
@@ -61,7 +61,8 @@ pub(crate) const KEEPALIVE_US: u64 = 300_000;
 pub(crate) const UNANSWERED_US: u64 = 1_000_000;
 /// Behind NAT, a peer that has been silent for this long gets a keepalive, which it answers.
 pub(crate) const NAT_KEEPALIVE_US: u64 = 2_000_000;
-/// Packets held for one peer while its session comes up; the oldest is dropped for a new one.
+/// Packets held for one peer while its session comes up. A new one displaces the oldest with the
+/// same source or destination, so that a flood displaces itself, or else the oldest of all.
 pub(crate) const PENDING_MAX: usize = 64;
 /// The handshake rate limit over all senders. Further ones are dropped or must present a cookie.
 /// Each costs about 0.2 ms.
@@ -260,6 +261,16 @@ impl Sessions {
         self.peer(id).map(|peer| peer.roamed.unwrap_or(peer.endpoint))
     }
 
+    pub(crate) fn key(&self, id: PeerId) -> Option<PublicKey> {
+        self.peer(id).map(|peer| peer.key)
+    }
+
+    /// Whether a peer has stopped answering.
+    pub(crate) fn is_silent(&self, now_us: u64, id: PeerId) -> bool {
+        let is_overdue = |peer: &Peer| now_us >= peer.heard_us + UNANSWERED_US;
+        self.peer(id).is_some_and(|peer| peer.attempt.is_some() && is_overdue(peer))
+    }
+
     /// Makes a handshake due although no packet waits for it.
     pub(crate) fn connect(&mut self, now_us: u64, id: PeerId) {
         if let Some(peer) = self.peer_mut(id) {
@@ -317,8 +328,15 @@ impl Sessions {
     pub(crate) fn hold(&mut self, id: PeerId, plaintext: &[u8]) -> u64 {
         let Some(peer) = self.peer_mut(id) else { return 1 };
         let mut dropped = 0;
+        let ends = |plaintext: &[u8]| Inner::parse(plaintext.get(META_LEN..)?);
         while peer.pending.len() >= PENDING_MAX {
-            peer.pending.pop_front();
+            let is_related = |(old, new): (Inner, Inner)| {
+                old.source == new.source || old.destination == new.destination
+            };
+            let new = ends(plaintext);
+            let own =
+                peer.pending.iter().position(|old| ends(old).zip(new).is_some_and(is_related));
+            peer.pending.remove(own.unwrap_or(0));
             dropped += 1;
         }
         peer.pending.push_back(plaintext.to_vec());

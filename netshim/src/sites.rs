@@ -20,6 +20,7 @@ use std::sync::Arc;
 use compact::BTreeMap;
 
 use crate::addr::Range4;
+use crate::connections::{Connections, DirectPacket};
 use crate::service::{self, Place, Service};
 use crate::wire::{Inner, PROTOCOL_TCP};
 
@@ -33,14 +34,6 @@ pub const ANYCAST: u8 = 62;
 const ALIASES: u32 = 0xf000_0000;
 const HOST_BITS: u32 = 22;
 const HOST_MASK: u32 = (1 << HOST_BITS) - 1;
-
-/// The limit on tracked UDP flows of remote clients; local ones may add as many. A further datagram
-/// is sent, but its reply is dropped.
-const FLOWS_MAX: usize = 16_384;
-/// How long a UDP reply is accepted; the same as within a flock.
-const REPLY_TIMEOUT_US: u64 = 180_000_000;
-/// The interval between sweeps for expired flows while the table is full.
-const SWEEP_US: u64 = 1_000_000;
 
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
@@ -117,6 +110,29 @@ impl Table {
         gateways.iter().copied().max_by_key(|gateway| service::weight(flow, *gateway))
     }
 
+    /// Checks a packet between a local and a remote address. Unlike the flock's own policy this
+    /// checks every packet, so a rule that is removed also ends its connections.
+    pub(crate) fn passes(
+        &self,
+        now_us: u64,
+        (inner, packet): (&Inner, &[u8]),
+        connections: &mut Connections,
+    ) -> bool {
+        let Some((from, to)) = service::places(inner) else { return false };
+        let is_request = self.allows(from.0, to);
+        if inner.protocol == PROTOCOL_TCP {
+            let flags = packet.get(inner.header_len + 13).copied().unwrap_or(SYN);
+            return is_request || flags & (SYN | ACK) != SYN && self.allows(to.0, from);
+        }
+        let (protocol, is_from_pod) = (inner.protocol, site_of(from.0).is_none());
+        let packet =
+            DirectPacket { protocol, from, to, is_ipv6: false, is_from_pod, segment: None };
+        match is_request {
+            true => connections.direct_request(now_us, &packet, false).is_ok(),
+            false => self.allows(to.0, from) && connections.direct_reply(now_us, &packet),
+        }
+    }
+
     fn allows(&self, client: Ipv4Addr, server: Place) -> bool {
         match site_of(client) {
             Some(_) => self.may_accept(client, server),
@@ -129,46 +145,6 @@ fn opens(rules: Option<&Vec<Ports>>, port: u16) -> bool {
     rules.into_iter().flatten().any(|ports| ports.is_empty() || ports.contains(&port))
 }
 
-/// The table, and the UDP flows whose replies may pass.
-#[derive(Debug, Default)]
-pub(crate) struct Filter {
-    pub(crate) table: Table,
-    /// By client and server, the end of the time for replies.
-    flows: HashMap<(Place, Place), u64>,
-    swept_us: u64,
-}
-
-impl Filter {
-    /// Checks a packet between a local and a remote address. Unlike the flock's own policy this
-    /// checks every packet, so a rule that is removed also ends its connections.
-    pub(crate) fn passes(&mut self, now_us: u64, inner: &Inner, packet: &[u8]) -> bool {
-        let Some((from, to)) = service::places(inner) else { return false };
-        let is_request = self.table.allows(from.0, to);
-        if inner.protocol == PROTOCOL_TCP {
-            let flags = packet.get(inner.header_len + 13).copied().unwrap_or(SYN);
-            return is_request || flags & (SYN | ACK) != SYN && self.table.allows(to.0, from);
-        }
-        if is_request {
-            self.track(now_us, (from, to));
-            return true;
-        }
-        let asked = self.flows.get(&(to, from)).is_some_and(|until_us| now_us < *until_us);
-        asked && self.table.allows(to.0, from)
-    }
-
-    fn track(&mut self, now_us: u64, flow: (Place, Place)) {
-        if self.flows.len() >= FLOWS_MAX && now_us >= self.swept_us + SWEEP_US {
-            self.swept_us = now_us;
-            self.flows.retain(|_, until_us| now_us < *until_us);
-        }
-        // Remote clients must not be able to block local ones.
-        let limit = if site_of(flow.0.0).is_some() { FLOWS_MAX } else { 2 * FLOWS_MAX };
-        if self.flows.len() < limit || self.flows.contains_key(&flow) {
-            self.flows.insert(flow, now_us + REPLY_TIMEOUT_US);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -176,6 +152,11 @@ mod tests {
 
     const POD: Ipv4Addr = Ipv4Addr::new(10, 128, 1, 2);
     const OTHER: Ipv4Addr = Ipv4Addr::new(10, 128, 1, 3);
+
+    struct Filter {
+        table: Table,
+        connections: Connections,
+    }
 
     /// `POD` serves port 80 to site 1, and may use port 53 of the replica `alias(2, POD)`.
     fn filter() -> Filter {
@@ -187,7 +168,7 @@ mod tests {
             access: [(POD, Arc::new(access))].into(),
             ..Table::default()
         };
-        Filter { table, ..Filter::default() }
+        Filter { table, connections: Connections::new(1_024, Arc::default()) }
     }
 
     fn passes(filter: &mut Filter, now_us: u64, tcp: Option<u8>, from: Place, to: Place) -> bool {
@@ -203,7 +184,7 @@ mod tests {
         };
         let mut packet = [0; 40];
         packet[33] = tcp.unwrap_or(0);
-        filter.passes(now_us, &inner, &packet)
+        filter.table.passes(now_us, (&inner, &packet), &mut filter.connections)
     }
 
     proptest::proptest! {
@@ -241,7 +222,7 @@ mod tests {
         assert!(passes(&mut filter, 0, None, client, server));
         assert!(passes(&mut filter, 1, None, server, client));
         assert!(!passes(&mut filter, 1, None, server, (POD, 40_001)));
-        assert!(!passes(&mut filter, REPLY_TIMEOUT_US, None, server, client));
+        assert!(!passes(&mut filter, 181_000_000, None, server, client));
         filter.table.access.clear();
         assert!(!passes(&mut filter, 1, None, server, client));
     }

@@ -222,6 +222,35 @@ pub(crate) fn bind_udp(addr: SocketAddr) -> io::Result<std::net::UdpSocket> {
     Ok(socket.into())
 }
 
+/// Maps a file for writing. Only bytes that the file has may be touched.
+pub(crate) fn map_file(file: &std::fs::File, len: usize) -> io::Result<memmap2::MmapMut> {
+    // SAFETY: the file is in the agent's run directory, where only this process writes to it.
+    unsafe { memmap2::MmapOptions::new().len(len).map_mut(file) }
+}
+
+/// What a socket has been given to send, and the device has not sent yet (udp(7)).
+pub(crate) fn unsent_bytes(fd: &impl AsRawFd) -> usize {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the kernel writes one int.
+    unsafe { libc::ioctl(fd.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    usize::try_from(bytes).unwrap_or(0)
+}
+
+/// The seconds of the clock that `Instant` has: since boot, in all processes.
+pub(crate) fn monotonic_s() -> u32 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the kernel writes one timespec.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
+    u32::try_from(time.tv_sec).unwrap_or(0)
+}
+
+/// The machine's memory.
+pub(crate) fn memory_bytes() -> u64 {
+    // SAFETY: integers only.
+    let sizes = unsafe { [libc::_SC_PHYS_PAGES, libc::_SC_PAGESIZE].map(|it| libc::sysconf(it)) };
+    sizes.into_iter().map(|size| u64::try_from(size).unwrap_or(0)).product()
+}
+
 /// Sets a boolean or integer socket option.
 pub(crate) fn set_option(
     fd: &impl AsRawFd,

@@ -14,6 +14,7 @@ use records::Grants;
 use sched::paths::Port;
 use serde::Deserialize;
 
+use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::{Cluster, Network, Services, Sites, ingress_authority, port_name, tenancy};
 use crate::state::ServerState;
@@ -86,9 +87,21 @@ pub(super) async fn flows(
         (cluster.config.run.join("flows"), services.directory())
     };
     let (path, directory) = shared.core.read(asked).await?;
-    let named = |place| named(&directory, &grants, place);
-    // The file is a few MiB at most, on a tmpfs.
-    let read = std::fs::read(&path);
+    // A large machine's table has millions of entries.
+    Ok(Json(boxed::blocking(move || list_flows(&path, &directory, &grants)).await??))
+}
+
+fn list_flows(
+    path: &std::path::Path,
+    directory: &Directory,
+    grants: &Grants,
+) -> Result<Vec<Flow>, ApiError> {
+    let names = names(directory, grants);
+    let named = |(ip, port): Place| match names.get(&ip) {
+        Some(name) => format!("{name}:{port}"),
+        None => format!("{ip}:{port}"),
+    };
+    let read = std::fs::read(path);
     let read = read.map_err(|error| {
         ApiError(
             ErrorCode::Internal,
@@ -107,26 +120,27 @@ pub(super) async fn flows(
         }
         .into(),
     };
-    let mut flows: Vec<Flow> = service::kept(&read).into_iter().map(view).collect();
     // A connection is visible to readers of an app at either end.
-    let own =
-        |flow: &Flow| [&flow.client, &flow.asked, &flow.replica].iter().any(|e| e.contains('/'));
-    flows.retain(|flow| grants.reads(None) || own(flow));
-    Ok(Json(flows))
+    let is_visible = |flow: &ConnectionEntry| {
+        let mut ends = [flow.client, flow.replica].into_iter().chain(flow.asked);
+        grants.reads(None) || ends.any(|(ip, _)| names.contains_key(&ip))
+    };
+    Ok(service::kept(&read).filter(is_visible).map(view).collect())
 }
 
-/// An address and port, by the name of its app or replica if the caller may read that.
-fn named(directory: &Directory, grants: &Grants, (ip, port): Place) -> String {
+/// The addresses of the apps and replicas that the caller may read, with their names.
+fn names(directory: &Directory, grants: &Grants) -> BTreeMap<Ipv4Addr, String> {
+    let mut names = BTreeMap::new();
     let shown = directory.apps.iter().filter(|((namespace, _), _)| grants.reads(Some(namespace)));
-    let name = shown.into_iter().find_map(|((namespace, app), entry)| {
-        if entry.address == Some(ip) {
-            return Some(format!("{namespace}/{app}"));
-        }
-        let has = |pod: &&netshim::service::Backend| -> bool { Ipv4Addr::eq(&pod.ip, &ip) };
+    for ((namespace, app), entry) in shown {
+        let service = entry.address.map(|ip| (ip, format!("{namespace}/{app}")));
         let pods = entry.pods.iter().filter(|_| !entry.borrowed);
-        pods.into_iter().find(has).map(|pod| format!("{namespace}/{app}.{}", pod.slot))
-    });
-    format!("{}:{port}", name.unwrap_or_else(|| ip.to_string()))
+        let pods = pods.map(|pod| (pod.ip, format!("{namespace}/{app}.{}", pod.slot)));
+        for (ip, name) in service.into_iter().chain(pods) {
+            names.entry(ip).or_insert(name);
+        }
+    }
+    names
 }
 
 #[derive(Deserialize)]

@@ -29,9 +29,10 @@ impl Limits {
     }
 
     /// The readings of all limits of the node.
-    fn read(&mut self, _network: &Network, pods: &LocalPods, services: &Services) -> Vec<Reading> {
+    fn read(&mut self, network: &Network, pods: &LocalPods, services: &Services) -> Vec<Reading> {
         let sources = self.sources.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let mut readings = services.limits();
+        let mut readings = network.overlay().limits();
+        readings.extend(services.limits());
         readings.extend(super::pods::host_network::relay_limits(pods));
         sources.retain(|source| source.upgrade().map(|it| readings.push(it.reading())).is_some());
         readings

@@ -10,7 +10,7 @@ pub enum Holder {
     /// A pod or an outside client.
     Address(IpAddr),
     /// An app's port, at its service address or at that of a pod. `client` is set if a single
-    /// client has a large part of it.
+    /// client has a large part of it. Port 0 stands for all.
     Port { port: SocketAddrV4, client: Option<IpAddr> },
     /// An app, as `NAMESPACE/APP`.
     App(String),

@@ -23,6 +23,20 @@ macro_rules! limits {
 }
 
 limits! {
+    Connections = "connections", "its further connections on this node are dropped",
+        "have it close some, or spread them over more nodes; `quelea flock net flows` lists them";
+    Handshakes = "handshakes", "its oldest unanswered or unfinished connections are forgotten",
+        "this is a SYN flood or a port scan; stop the pod, or filter the traffic before the node";
+    Conntrack = "conntrack", "its further connections with the outside are dropped",
+        "have it close some, or raise the node's sysctl net.netfilter.nf_conntrack_max";
+    ReceiveQueue = "receive_queue", "it gets more than the node can carry, and loses packets",
+        "filter a flood before the node, or spread the traffic over more nodes";
+    SendQueue = "send_queue", "the link to other nodes is full, and it loses packets",
+        "have it send less, or give the node a faster link";
+    Fragments = "fragments", "its oldest incomplete datagrams are dropped",
+        "have it send whole datagrams, or smaller ones";
+    DnsRate = "dns_rate", "its further packets to the name server are dropped",
+        "have the app cache names";
     DnsQueries = "dns_queries", "its further queries for outside names wait, and some fail",
         "check the node's resolvers, or have the app look up fewer names at once";
     DnsBacklog = "dns_backlog", "its further queries for outside names fail",

@@ -1,12 +1,15 @@
-//! TCP resets (RFC 9293, 3.10.7.1), so that a client fails at once instead of timing out.
+//! TCP resets (RFC 9293, 3.10.7.1), so that a client fails at once instead of timing out, and
+//! keepalive probes (3.8.4).
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
+use crate::connections::{ACK, RST, Segment};
+use crate::service::Place;
 use crate::wire::{Inner, PROTOCOL_TCP, fill_ipv4_checksum, fold, sum_words};
 
-const RST: u8 = 0x04;
-const ACK: u8 = 0x10;
 const TTL: u8 = 64;
+/// What a keepalive probe acknowledges, and so the sequence number of a reset that answers it.
+const KEEPALIVE_MARK: u32 = 0x6b65_6570;
 
 /// The reset for a segment of an unknown connection. Returns `None` for resets and for anything but
 /// TCP over IPv4.
@@ -33,13 +36,24 @@ pub(crate) fn answer(inner: &Inner, packet: &[u8]) -> Option<[u8; 40]> {
 
 /// Builds a reset with the sequence number that the receiver expects (RFC 5961), or one that
 /// acknowledges its data.
-pub(crate) fn segment(
-    (from, to): ((Ipv4Addr, u16), (Ipv4Addr, u16)),
-    sequence: u32,
-    acknowledges: Option<u32>,
-) -> [u8; 40] {
-    let mut packet = [0; 40];
+pub(crate) fn segment(way: (Place, Place), sequence: u32, acknowledges: Option<u32>) -> [u8; 40] {
     let flags = RST | if acknowledges.is_some() { ACK } else { 0 };
+    build(way, flags, sequence, acknowledges.unwrap_or(0))
+}
+
+/// A segment that its receiver acknowledges if it has the connection, and resets otherwise.
+/// `sequence` must be outside its window.
+pub(crate) fn keepalive(way: (Place, Place), sequence: u32) -> [u8; 40] {
+    build(way, ACK, sequence, KEEPALIVE_MARK)
+}
+
+/// Whether this is the reset for a [`keepalive`], which the connection's other end has no use for.
+pub(crate) fn answers_keepalive(inner: &Inner, packet: &[u8]) -> bool {
+    Segment::of(inner, packet).is_some_and(|it| (it.flags, it.end) == (RST, KEEPALIVE_MARK))
+}
+
+fn build((from, to): (Place, Place), flags: u8, sequence: u32, acknowledges: u32) -> [u8; 40] {
+    let mut packet = [0; 40];
     let fields: [(usize, &[u8]); 10] = [
         (0, &[0x45, 0, 0, 40, 0, 0, 0x40, 0, TTL, PROTOCOL_TCP]),
         (12, &from.0.octets()),
@@ -47,7 +61,7 @@ pub(crate) fn segment(
         (20, &from.1.to_be_bytes()),
         (22, &to.1.to_be_bytes()),
         (24, &sequence.to_be_bytes()),
-        (28, &acknowledges.unwrap_or(0).to_be_bytes()),
+        (28, &acknowledges.to_be_bytes()),
         (32, &[0x50, flags]),
         (34, &[0, 0]),
         (38, &[0, 0]),
@@ -66,6 +80,8 @@ pub(crate) fn segment(
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     #[test]

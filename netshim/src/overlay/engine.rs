@@ -6,51 +6,64 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use compact::BTreeMap;
+use limits::Limit;
 use rand::Rng;
 
+use super::fair_queue::Tenant;
+use crate::connections::{self, Connections};
 use crate::counters::{Count, Counters, DropReason};
-use crate::forwarding::{End, Path, RESOLVER, Verdict, icmp};
+use crate::forwarding::{End, Path, PodId, Verdict, icmp};
 use crate::fragments::{self, Reassembly};
+use crate::gauges::Owner;
 use crate::gso::{Coalescer, LargePacket, OriginalHeaders, PushResult, open_checksum};
 use crate::keys::PublicKey;
 use crate::mss;
 use crate::pmtu::Paths;
-use crate::policy::{Policy, PolicyDenial};
+use crate::policy::{Policy, Rules};
 use crate::service::Services;
-use crate::session::{Bucket, DatagramContent, Output, PathSignal, PeerId, SealError, Sessions};
-use crate::sites::Filter;
+use crate::session::{Bucket, Output, PathSignal, PeerId, SealError, Sessions};
 use crate::wire::{
-    self, DATA_HEADER_LEN, DATA_OVERHEAD, GSO_NONE, Inner, META_LEN, Meta, PROTOCOL_TCP, Part,
-    TAG_LEN, VnetHdr,
+    self, DATA_HEADER_LEN, DATA_OVERHEAD, GSO_NONE, Inner, META_LEN, Meta, PROTOCOL_TCP, TAG_LEN,
+    VnetHdr,
 };
 
+mod admit;
+mod arrivals;
 mod batch;
 mod local;
 mod path;
 mod pieces;
+mod recent;
 mod sites;
+mod track;
 mod translate;
+mod uplink;
 
+use arrivals::Clients;
+pub(super) use arrivals::Run;
 use batch::Batch;
 pub(super) use batch::{BATCH_MAX_BYTES, BATCH_MAX_SEGMENTS};
 use path::Fit;
 use pieces::Pieces;
 pub(super) use sites::Border;
 use translate::Route;
+use uplink::Uplink;
 
-// Flags of TCP.
-const SYN: u8 = 0x02;
-const ACK: u8 = 0x10;
 /// The packets that a pod may send to the name server. A flood would otherwise fill that server's
 /// socket, which then drops the queries of other pods.
 const QUERIES_PER_S_MAX: u32 = 20_000;
 const QUERIES_BURST: u32 = 4_096;
 
+/// The bytes that may wait in either direction, on a machine with this much memory.
+pub(super) fn queue_bytes_max(memory_bytes: u64) -> usize {
+    (memory_bytes / 256).clamp(1 << 20, 16 << 20) as usize
+}
+
 /// The result of a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SendResult {
     Ok,
-    /// The socket is full: try again when it is writable.
+    /// The socket is full: try again later.
     Full,
     /// Larger than the route's MTU; it was not fragmented.
     TooBig,
@@ -61,6 +74,8 @@ pub(super) enum SendResult {
 pub(super) trait Ports {
     /// Sends datagrams of `segment` bytes each, the last may be shorter.
     fn send(&mut self, to: SocketAddr, bytes: &[u8], segment: usize) -> SendResult;
+    /// What has been sent but has not left the machine, with the kernel's overhead.
+    fn unsent_bytes(&self) -> usize;
     /// Writes a packet to a TUN that takes headers: `head`, then ranges of `buffer`.
     fn write(
         &mut self,
@@ -78,19 +93,21 @@ pub(super) struct Engine<R> {
     pub(super) path: Path,
     pub(super) sessions: Sessions,
     pub(super) services: Services,
-    pub(super) policy: Policy,
+    policy: Policy,
     /// `None` in a flock that is no site.
-    sites: Option<Box<Filter>>,
+    sites: Option<Box<crate::sites::Table>>,
     /// Set in the engine of a gateway's links.
     pub(super) border: Option<Box<Border>>,
-    counters: Arc<Counters>,
+    pub(super) counters: Arc<Counters>,
     rng: R,
     coalescer: Coalescer,
     /// The service flow of the packet being coalesced.
     following: Option<u32>,
     batch: Batch,
-    /// The socket was full: the batch waits, and no TUN is to be read.
-    pub(super) blocked: bool,
+    /// Whose packets are being handled, and are in the batch.
+    tenant: Tenant,
+    uplink: Uplink,
+    clients: Clients,
     pub(super) paths: Paths,
     /// Probes that are due.
     probes: Vec<(PeerId, usize)>,
@@ -99,13 +116,13 @@ pub(super) struct Engine<R> {
     /// The IP id of the last packet that was fragmented for a peer.
     fragment_id: u16,
     /// The latest time passed in.
-    now_us: u64,
+    pub(super) now_us: u64,
     /// Sessions were opened or closed since this flag was cleared.
     pub(super) sessions_changed: bool,
     /// News about paths, until the data thread takes it.
     pub(super) signals: Vec<(PublicKey, PathSignal)>,
     query_buckets: BTreeMap<End, Bucket>,
-    icmp_bucket: Bucket,
+    icmp_buckets: BTreeMap<End, Bucket>,
     icmp: Vec<u8>,
     flat: Vec<u8>,
     outputs: Vec<Output>,
@@ -117,31 +134,38 @@ impl<R: Rng> Engine<R> {
         path: Path,
         sessions: Sessions,
         counters: Arc<Counters>,
-        rng: R,
-        now_us: u64,
+        mut rng: R,
+        memory_bytes: u64,
     ) -> Self {
+        let connections =
+            Connections::new(connections::capacity_for(memory_bytes), counters.clone());
+        let queue_bytes = queue_bytes_max(memory_bytes);
+        counters.limit(Limit::SendQueue).set_max(queue_bytes as u64);
+        counters.limit(Limit::DnsRate).set_max(QUERIES_BURST.into());
         let paths = Paths::new(usize::from(path.mtu) + DATA_OVERHEAD);
         Self {
             path,
             sessions,
-            services: Services::default(),
+            services: Services::new(connections),
             policy: Policy::default(),
             sites: None,
             border: None,
             counters,
+            clients: Clients::new(rng.next_u64(), queue_bytes),
             rng,
             coalescer: Coalescer::default(),
             following: None,
             batch: Batch::new(),
-            blocked: false,
+            tenant: Tenant::Tun(End::Host),
+            uplink: Uplink::new(queue_bytes),
             paths,
             probes: Vec::new(),
             pieces: Pieces::default(),
             reassembly: Reassembly::default(),
             fragment_id: 0,
-            now_us,
+            now_us: 0,
             sessions_changed: false,
-            icmp_bucket: Bucket::new(icmp::ERRORS_PER_S_MAX, icmp::ERRORS_BURST, now_us),
+            icmp_buckets: BTreeMap::new(),
             icmp: Vec::new(),
             signals: Vec::new(),
             query_buckets: BTreeMap::new(),
@@ -149,6 +173,36 @@ impl<R: Rng> Engine<R> {
             outputs: Vec::new(),
             frame: 0,
         }
+    }
+
+    /// Says whose packets come next.
+    pub(super) fn serve(&mut self, tenant: Tenant, ports: &mut impl Ports) {
+        if tenant != self.tenant {
+            self.flush(ports);
+            self.tenant = tenant;
+        }
+    }
+
+    pub(super) fn set_rules(&mut self, rules: Rules, ports: &mut impl Ports) {
+        self.services.forget_parties(self.policy.set(rules));
+        self.maintain_connections(self.now_us, ports);
+    }
+
+    /// Forgets a pod and its connections, and returns its number.
+    pub(super) fn remove_pod(&mut self, addr: IpAddr, ports: &mut impl Ports) -> Option<PodId> {
+        let id = self.path.pods.find(addr)?;
+        self.services.forget_pod(self.path.pods.get(id)?.ip4);
+        self.path.pods.remove(addr);
+        self.query_buckets.remove(&End::Pod(id));
+        self.maintain_connections(self.now_us, ports);
+        Some(id)
+    }
+
+    /// Updates the counters that say how full the limits are.
+    pub(super) fn report(&self) {
+        self.services.connections.report();
+        self.reassembly.report(&self.counters);
+        self.counters.limit(Limit::SendQueue).set_used(self.uplink.bytes() as u64);
     }
 
     /// Handles a packet from a pod's or the host's TUN, preceded by its vnet header if the TUN uses
@@ -225,7 +279,7 @@ impl<R: Rng> Engine<R> {
                 Some(denial) => denial,
                 None => {
                     let verdict = self.decide(now_us, from, &inner, len, is_large);
-                    self.apply_policy(now_us, verdict, &inner, packet)
+                    self.admit((from, way.is_translated()), verdict, &inner, packet)
                 }
             },
         };
@@ -286,80 +340,19 @@ impl<R: Rng> Engine<R> {
             }
             verdict @ Verdict::Forward(End::Names) => {
                 let new = || Bucket::new(QUERIES_PER_S_MAX, QUERIES_BURST, now_us);
-                let has_share = self.query_buckets.entry(from).or_insert_with(new).take(now_us);
-                if has_share { verdict } else { Verdict::Drop(DropReason::DnsLimit) }
+                let bucket = self.query_buckets.entry(from).or_insert_with(new);
+                let has_share = bucket.take(now_us);
+                let used = QUERIES_BURST - bucket.left(now_us);
+                self.counters.limit(Limit::DnsRate).set_used(used.into());
+                if has_share {
+                    return verdict;
+                }
+                let pod = Owner::Pod(self.short_address(inner.source));
+                self.counters.refuse(Limit::DnsRate, Some(pod));
+                Verdict::Drop(DropReason::DnsLimit)
             }
             verdict => verdict,
         }
-    }
-
-    /// Applies network policy to a routed packet. A pod and its own node can always reach each
-    /// other.
-    fn apply_policy(
-        &mut self,
-        now_us: u64,
-        verdict: Verdict,
-        inner: &Inner,
-        packet: &[u8],
-    ) -> Verdict {
-        let Verdict::Forward(to) = verdict else { return verdict };
-        if to == End::Host && self.policy.is_for_api(inner) {
-            return verdict;
-        }
-        let gateway = |addr| self.path.routes.gateway(addr) == Some(addr);
-        if to == End::Host && gateway(inner.destination) && self.connects_to_host(inner, packet) {
-            return Verdict::Refuse(DropReason::Machine, icmp::Reason::Prohibited);
-        }
-        if to == End::Host
-            && !gateway(inner.destination)
-            && !self.policy.allows_egress(inner.destination)
-            && !self.policy.is_for_ingress(inner)
-        {
-            return Verdict::Refuse(DropReason::NoEgress, icmp::Reason::Prohibited);
-        }
-        if to == End::Host && self.policy.is_closed(inner, packet) {
-            return Verdict::Refuse(DropReason::Policy, icmp::Reason::Prohibited);
-        }
-        if self.policy.is_open()
-            || to == End::Names
-            || inner.source == RESOLVER
-            || gateway(inner.source)
-            || gateway(inner.destination)
-        {
-            return verdict;
-        }
-        let path = &self.path;
-        match self.policy.pass(now_us, inner, packet, |addr| path.party(addr)) {
-            Ok(()) => verdict,
-            // The pod may be too new for this node to know. Dropping silently lets the client
-            // retry.
-            Err(PolicyDenial::Unknown) => Verdict::Drop(DropReason::Policy),
-            Err(_) => Verdict::Refuse(DropReason::Policy, icmp::Reason::Prohibited),
-        }
-    }
-
-    /// Whether a packet opens a connection to a service of the host. The firewall rejects that too,
-    /// but other programs may delete it, and restoring it takes milliseconds. Published ports are
-    /// not affected, as they lead to pods.
-    fn connects_to_host(&self, inner: &Inner, packet: &[u8]) -> bool {
-        let flags = packet.get(inner.header_len + 13).copied().unwrap_or_default();
-        let Some((_, port)) = inner.ports.filter(|_| inner.protocol == PROTOCOL_TCP) else {
-            return false;
-        };
-        let published = match inner.destination {
-            IpAddr::V4(ip) => self.services.lookup(PROTOCOL_TCP, (ip, port), true).is_some(),
-            IpAddr::V6(_) => false,
-        };
-        let routes = &self.path.routes;
-        let is_from_node = || {
-            let gateway = routes.peer_of(inner.source).and_then(|peer| routes.gateway_of(peer));
-            gateway.is_some_and(|gateway| gateway == inner.source)
-        };
-        let is_allowed = || {
-            self.policy.is_host_client(inner.source)
-                || (self.policy.is_overlay_api(port) && is_from_node())
-        };
-        flags & (SYN | ACK) == SYN && !published && !is_allowed()
     }
 
     fn large_to_peer(
@@ -428,9 +421,8 @@ impl<R: Rng> Engine<R> {
         fill: impl FnOnce(&mut [u8]) -> Option<()>,
     ) {
         let total = DATA_OVERHEAD + len;
-        if !self.batch.fits(peer, total) && !self.flush(ports) {
-            self.counters.dropped_many(DropReason::SendFailed, self.batch.count as u64);
-            self.batch.clear();
+        if !self.batch.fits(peer, total) {
+            self.flush(ports);
         }
         let Some(datagram) = self.batch.room(total) else {
             return self.counters.dropped(DropReason::TooBig);
@@ -452,90 +444,6 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    /// Sends the batch. `false` if the socket is full: it is kept.
-    pub(super) fn flush(&mut self, ports: &mut impl Ports) -> bool {
-        let batch = &mut self.batch;
-        if let Some(to) = batch.to.and_then(|peer| self.sessions.endpoint(peer)) {
-            let bytes = batch.buffer.get(..batch.len).unwrap_or_default();
-            match ports.send(to, bytes, batch.segment) {
-                SendResult::Ok => {
-                    self.counters.add(Count::UdpTxCalls, 1);
-                    self.counters.add(Count::UdpTxDatagrams, batch.count as u64);
-                    self.counters.add(Count::UdpTxBytes, batch.len as u64);
-                }
-                SendResult::Full => {
-                    self.blocked = true;
-                    return false;
-                }
-                SendResult::TooBig => {
-                    self.counters.dropped_many(DropReason::UnderlayMtu, batch.count as u64);
-                    if let Some(peer) = batch.to {
-                        self.paths.refused(self.now_us, peer, batch.segment);
-                    }
-                }
-                SendResult::Failed => {
-                    self.counters.dropped_many(DropReason::SendFailed, batch.count as u64)
-                }
-            }
-        }
-        batch.clear();
-        self.blocked = false;
-        true
-    }
-
-    /// Handles the result of one receive call: datagrams of `segment` bytes from one sender.
-    pub(super) fn udp_datagrams(
-        &mut self,
-        now_us: u64,
-        from: SocketAddr,
-        buffer: &mut [u8],
-        segment: usize,
-        ports: &mut impl Ports,
-    ) {
-        self.now_us = now_us;
-        self.counters.add(Count::UdpRxBytes, buffer.len() as u64);
-        let segment = segment.max(1);
-        self.counters.add(Count::UdpRxDatagrams, buffer.len().div_ceil(segment) as u64);
-        let mut at = 0;
-        while at < buffer.len() {
-            let end = (at + segment).min(buffer.len());
-            let Some(datagram) = buffer.get_mut(at..end) else { break };
-            match self.sessions.handle(now_us, from, datagram, &mut self.rng, &mut self.outputs) {
-                Ok(DatagramContent::Packet { peer, meta, inner }) => {
-                    let range = at + inner.start..at + inner.end;
-                    let packet = buffer.get(range.clone()).unwrap_or_default();
-                    match self.coalescer.follow(peer, meta, packet, range.start) {
-                        Some(sequence) => {
-                            if let Some(flow) = self.following {
-                                self.services.advance(flow, sequence);
-                            }
-                        }
-                        None if matches!(meta.part, Part::Whole | Part::Tcp | Part::Udp) => {
-                            self.peer_packet(now_us, peer, meta, range, buffer, ports);
-                        }
-                        None => {
-                            let datagram = buffer.get(at..end).unwrap_or_default();
-                            let whole = self.control(now_us, peer, meta, datagram, ports);
-                            if let Some(mut packet) = whole {
-                                // Coalescing works on one buffer at a time.
-                                self.finish_coalesced(buffer, ports);
-                                let meta = Meta { part: Part::Whole, frame: 0, index: 0, ..meta };
-                                let range = 0..packet.len();
-                                self.peer_packet(now_us, peer, meta, range, &mut packet, ports);
-                                self.finish_coalesced(&packet, ports);
-                            }
-                        }
-                    }
-                }
-                Ok(DatagramContent::Empty | DatagramContent::Handshake) => {}
-                Err(why) => self.counters.dropped(why),
-            }
-            at = end;
-        }
-        self.finish_coalesced(buffer, ports);
-        self.act(ports);
-    }
-
     fn route_from_peer(
         &mut self,
         now_us: u64,
@@ -552,14 +460,18 @@ impl<R: Rng> Engine<R> {
         if let Some(verdict) = self.route_across_sites(now_us, from, inner, packet, open) {
             return verdict;
         }
-        let way = self.inbound(now_us, peer, inner, packet, open);
+        let is_external = self.path.routes.is_outside(inner.source);
+        let way = match self.inbound(now_us, peer, inner, packet, open) {
+            Ok(way) => way,
+            Err(why) => return Verdict::Drop(why),
+        };
         let verdict = match way {
             Some(to) => self.path.pass(from, to, inner, packet.len(), false),
             None => self.path.decide(from, inner, packet.len(), false),
         };
         // A reply to a local client needs no check, because its request passed the policy.
-        if way.is_none() || self.path.routes.is_outside(inner.source) {
-            self.apply_policy(now_us, verdict, inner, packet)
+        if way.is_none() || is_external {
+            self.admit((from, is_external), verdict, inner, packet)
         } else {
             verdict
         }
@@ -650,11 +562,14 @@ impl<R: Rng> Engine<R> {
             self.sessions.next_deadline(),
             self.paths.next_deadline(),
             self.reassembly.next_deadline(),
+            self.connections_deadline(),
+            self.uplink.next_deadline(),
+            self.clients.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
 
-    /// Runs the session, path and reassembly timers.
+    /// Does what is due.
     pub(super) fn timer(&mut self, now_us: u64, ports: &mut impl Ports) {
         self.now_us = now_us;
         if self.sessions.next_deadline().is_some_and(|at| at <= now_us) {
@@ -664,6 +579,10 @@ impl<R: Rng> Engine<R> {
         }
         self.probe(now_us, ports);
         self.reassembly.expire(now_us, &self.counters);
+        self.clients.expire(now_us);
+        self.maintain_connections(now_us, ports);
+        self.flush(ports);
+        self.drain_uplink(ports);
     }
 
     pub(super) fn ping(&mut self, now_us: u64, peer: &PublicKey, ports: &mut impl Ports) {
@@ -676,6 +595,7 @@ impl<R: Rng> Engine<R> {
         let sessions = &self.sessions;
         self.paths.set_peers(|peer| sessions.endpoint(peer));
         self.pieces.retain(|peer| sessions.endpoint(peer).is_some());
+        self.icmp_buckets.clear();
         self.sessions_changed = true;
     }
 

@@ -2,8 +2,10 @@
 //! peers.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
-use super::{Backend, Outward, Service, Services, Table, kept};
+use super::{Backend, Outward, Service, Services, Table, kept, places};
+use crate::connections::Connections;
 use crate::forwarding::{End, PodId};
 use crate::session::PeerId;
 use crate::wire::{Inner, PROTOCOL_TCP, PROTOCOL_UDP};
@@ -29,9 +31,10 @@ fn end_of(ip: Ipv4Addr) -> Option<End> {
 pub fn service(bytes: &[u8]) {
     let Some((len, rest)) = bytes.split_first() else { return };
     let (file, ops) = rest.split_at((usize::from(*len) * 16).min(rest.len()));
-    let mut services = Services::default();
-    assert!(kept(file).len() <= file.len() / 32 + 1);
-    services.restore(0, file);
+    let new = || Services::new(Connections::new(4_096, Arc::default()));
+    let mut services = new();
+    assert!(kept(file).count() <= file.len() / 32 + 1);
+    services.restore(0, 0, file);
     let mut now_us = 1;
     for op in ops.chunks_exact(6).take(OPS_MAX) {
         let [what, port, n, flags, time, protocol] = [op[0], op[1], op[2], op[3], op[4], op[5]];
@@ -57,8 +60,8 @@ pub fn service(bytes: &[u8]) {
                 assert!(way != Outward::Full, "with so few");
             }
             2 => {
-                if let Some(answer) = services.inward(now_us, &from, &back) {
-                    services.advance(answer.flow, u32::from(flags));
+                if let Some(at) = services.inward(now_us, &from, &back).and_then(|it| it.flow) {
+                    services.connections.advance(at, u32::from(flags));
                 }
             }
             3 => {
@@ -67,7 +70,9 @@ pub fn service(bytes: &[u8]) {
             4 => {
                 let packet = packet((client, port), (replica, 80));
                 let Some(inner) = Inner::parse(&packet) else { return };
-                services.external_request(now_us, Ipv4Addr::new(10, 0, n, 1), &inner, &packet);
+                let Some(ends) = places(&inner) else { return };
+                let gateway = Ipv4Addr::new(10, 0, n, 1);
+                let _ = services.external_request(now_us, gateway, ends, (&inner, &packet));
             }
             _ => {
                 let takes = |n: u8| flags >> n & 1 == 0;
@@ -81,16 +86,18 @@ pub fn service(bytes: &[u8]) {
                 });
             }
         }
-        services.flows.check();
+        services.clean_up(now_us);
+        services.connections.expire(now_us);
+        services.connections.check();
     }
     let mut written = Vec::new();
-    services.changes(|at, bytes| {
-        let at = at as usize;
+    services.connections.changes(|at, bytes| {
         written.resize(written.len().max(at + bytes.len()), 0);
         written[at..at + bytes.len()].copy_from_slice(bytes);
     });
-    let mut later = Services::default();
-    later.restore(now_us, &written);
-    later.flows.check();
-    assert_eq!(later.len(), services.len(), "another agent goes on with all of it");
+    let mut later = new();
+    later.restore(now_us, 0, &written);
+    later.connections.check();
+    let lens = [later, services].map(|it| it.connections.len());
+    assert_eq!(lens[0], lens[1], "another agent goes on with all of it");
 }

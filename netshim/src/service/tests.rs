@@ -1,12 +1,15 @@
+use std::collections::HashSet;
+
 use proptest::prelude::*;
 
-use super::flows::{ENDED_US, IDLE_US};
 use super::*;
+use crate::connections::{ACK, FIN, RST, SYN};
 use crate::forwarding::PodId;
 
 const FRONT: Place = (Ipv4Addr::new(10, 60, 0, 1), 80);
 const POD: End = End::Pod(PodId(2));
 const S: u64 = 1_000_000;
+const ENDED_US: u64 = 60 * S;
 
 /// Replica `n` is on node `n / 2`; node 0 is this one.
 fn replica(n: u8) -> Ipv4Addr {
@@ -35,7 +38,8 @@ fn packet(protocol: u8, from: Place, to: Place, flags: u8, sequence: u32) -> (In
     packet.extend_from_slice(&from.1.to_be_bytes());
     packet.extend_from_slice(&to.1.to_be_bytes());
     packet.extend_from_slice(&sequence.to_be_bytes());
-    packet.extend_from_slice(&[0, 0, 0, 0, 0x50, flags, 1, 0, 0, 0, 0, 0]);
+    // It acknowledges a SYN with the sequence number 700.
+    packet.extend_from_slice(&[0, 0, 2, 189, 0x50, flags, 1, 0, 0, 0, 0, 0]);
     (Inner::parse(&packet).unwrap(), packet)
 }
 
@@ -43,13 +47,22 @@ fn client(port: u16) -> Place {
     (Ipv4Addr::new(10, 0, 0, 2), port)
 }
 
+fn services() -> Services {
+    Services::new(Connections::new(65_536, Arc::default()))
+}
+
 struct Rig(Services);
 
 impl Rig {
     fn new(replicas: impl IntoIterator<Item = u8>) -> Self {
-        let mut services = Services::default();
-        assert!(services.set(table(replicas)).is_empty());
-        Self(services)
+        let mut rig = Self(services());
+        assert!(rig.set(table(replicas)).is_empty());
+        rig
+    }
+
+    fn set(&mut self, table: Table) -> Vec<Reset> {
+        self.0.set(table);
+        self.0.clean_up(11 * S)
     }
 
     fn send(&mut self, now_us: u64, port: u16, flags: u8) -> Outward {
@@ -90,7 +103,7 @@ fn connections_are_balanced_and_keep_their_replica() {
     let mut changed = table(0..6);
     let backends = Arc::make_mut(&mut changed.services.get_mut(&FRONT.0).unwrap().backends);
     backends.iter_mut().take(2).for_each(|b| *b = b.with(Condition::Ready, false));
-    assert!(rig.0.set(changed).is_empty());
+    assert!(rig.set(changed).is_empty());
     for (port, to) in (0..).zip(&at) {
         assert_eq!(rig.send(2, port, ACK), Outward::To((*to, 80), None));
     }
@@ -125,22 +138,25 @@ fn connections_to_a_dead_node_are_reset_with_the_expected_sequence_number() {
         rig.answers(1, port, to, SYN | ACK);
     }
     let lost = if to[0] == replica(2) { 1 } else { 2 };
-    let resets = rig.0.set(table([0]));
+    let resets = rig.set(table([0]));
     let expected = Reset { client: POD, from: FRONT, to: client(lost), sequence: 701 };
     assert_eq!(resets, [expected]);
     assert_eq!(rig.send(2, lost, ACK), Outward::Unknown);
     assert_eq!(rig.opens(3, lost), replica(0));
-    assert!(rig.0.set(table([])).len() == 1);
+    assert!(rig.set(table([])).len() == 1);
     assert_eq!(rig.send(4, 9, SYN), Outward::Refused, "nobody is left");
 }
 
 #[test]
 fn external_clients_are_answered_through_their_entry_node() {
-    let mut services = Services::default();
+    let mut services = services();
     let client = (Ipv4Addr::new(203, 0, 113, 9), 4_000);
     let (inner, bytes) = packet(PROTOCOL_TCP, client, (replica(0), 80), SYN, 1);
     let gateway = Ipv4Addr::new(10, 0, 7, 1);
-    assert_eq!(services.external_request(0, gateway, &inner, &bytes), Some(client));
+    assert_eq!(
+        services.external_request(0, gateway, places(&inner).unwrap(), (&inner, &bytes)),
+        Ok(client)
+    );
     let (answer, bytes) = packet(PROTOCOL_TCP, (replica(0), 80), client, SYN | ACK, 1);
     assert_eq!(services.external_reply(1, &answer, &bytes), Some((gateway, client)));
     let (other, bytes) = packet(PROTOCOL_TCP, (replica(0), 81), client, SYN | ACK, 1);
@@ -166,7 +182,7 @@ impl Rig {
             };
         };
         let (inner, bytes) = packet(protocol, client, (replica(0), 80), flags, 1);
-        self.0.external_request(now_us, gateway, &inner, &bytes).unwrap()
+        self.0.external_request(now_us, gateway, places(&inner).unwrap(), (&inner, &bytes)).unwrap()
     }
 
     /// Sends the replica's reply, and returns the node and port that it goes to.
@@ -225,24 +241,6 @@ fn a_privileged_port_is_translated_to_a_privileged_one() {
 }
 
 #[test]
-fn the_table_is_bounded_and_keeps_active_connections() {
-    let mut rig = Rig::new([0]);
-    for n in 0..FLOWS_MAX {
-        let ip = Ipv4Addr::new(10, 0, (n >> 16) as u8, 2);
-        let (inner, bytes) = packet(PROTOCOL_TCP, (ip, n as u16), FRONT, SYN, 1);
-        assert!(matches!(rig.0.outward(0, POD, (&inner, &bytes), FRONT, end_of), Outward::To(..)));
-        let (inner, bytes) = packet(PROTOCOL_TCP, (replica(0), 80), (ip, n as u16), SYN | ACK, 1);
-        rig.0.inward(0, &inner, &bytes).unwrap();
-    }
-    let other = (Ipv4Addr::new(10, 0, 9, 9), 1);
-    let (inner, bytes) = packet(PROTOCOL_TCP, other, FRONT, SYN, 1);
-    assert_eq!(rig.0.outward(S, POD, (&inner, &bytes), FRONT, end_of), Outward::Full);
-    let later = rig.0.outward(IDLE_US, POD, (&inner, &bytes), FRONT, end_of);
-    assert!(matches!(later, Outward::To(..)), "the one that was idle for longest went");
-    assert_eq!(rig.0.len(), FLOWS_MAX);
-}
-
-#[test]
 fn a_replica_can_connect_to_its_own_service() {
     let mut rig = Rig::new([0]);
     let own = (replica(0), 999);
@@ -258,32 +256,32 @@ fn a_replica_can_connect_to_its_own_service() {
 fn connections_outlive_the_agent() {
     let mut file: Vec<u8> = Vec::new();
     let mut write = |services: &mut Services| {
-        services.changes(|at, bytes| {
-            let at = at as usize;
+        services.connections.changes(|at, bytes| {
             file.resize(file.len().max(at + bytes.len()), 0);
             file[at..at + bytes.len()].copy_from_slice(bytes);
         });
     };
     let mut rig = Rig::new(0..6);
-    rig.0.restore(0, &[]);
+    rig.0.restore(0, 0, &[]);
     let mut at = Vec::new();
     for port in 0..50 {
         let to = rig.opens(0, port);
         rig.answers(0, port, to, SYN | ACK);
+        rig.send(0, port, ACK);
         at.push(to);
         write(&mut rig.0);
     }
     // One ends.
     rig.send(1, 7, RST);
-    rig.opens(ENDED_US * 2, 900);
+    rig.0.connections.expire(ENDED_US * 2);
     (0..60).for_each(|port| {
         rig.opens(ENDED_US * 2, 901 + port);
     });
     write(&mut rig.0);
-    let mut later = Rig(Services::default());
-    later.0.restore(5, &file);
+    let mut later = Rig(services());
+    later.0.restore(5, 0, &file);
     // The new agent knows no replica yet, which must not reset anything.
-    assert!(later.0.set(Table::default()).is_empty());
+    assert!(later.set(Table::default()).is_empty());
     for (port, to) in (0..).zip(&at).filter(|(port, _)| *port != 7) {
         let service = later.0.lookup(PROTOCOL_TCP, FRONT, false);
         assert_eq!(service, None, "and still:");
@@ -296,14 +294,14 @@ fn connections_outlive_the_agent() {
 #[test]
 fn another_agent_goes_on_with_translated_ports() {
     let (mut rig, mut file) = (Rig::new([0]), Vec::new());
-    rig.0.restore(0, &[]);
+    rig.0.restore(0, 0, &[]);
     let seen = BY.map(|by| rig.comes(0, PROTOCOL_UDP, 4_000, by, 0));
-    rig.0.changes(|at, bytes| {
-        file.resize(file.len().max(at as usize + bytes.len()), 0);
-        file[at as usize..][..bytes.len()].copy_from_slice(bytes);
+    rig.0.connections.changes(|at, bytes| {
+        file.resize(file.len().max(at + bytes.len()), 0);
+        file[at..][..bytes.len()].copy_from_slice(bytes);
     });
-    let mut later = Rig(Services::default());
-    later.0.restore(5, &file);
+    let mut later = Rig(services());
+    later.0.restore(5, 0, &file);
     for (by, seen) in BY.into_iter().zip(seen) {
         assert_eq!(later.goes(5, PROTOCOL_UDP, seen, 0), (by, (OUTSIDE, 4_000)));
     }
@@ -328,7 +326,7 @@ fn near_replicas_are_preferred_and_sticky_clients_stay() {
     let set = |rig: &mut Rig, backends: Vec<Backend>, sticky| {
         let services =
             [(FRONT.0, Service { backends: backends.into(), sticky, ..Service::default() })].into();
-        rig.0.set(Table { services, complete: true, ..Table::default() });
+        rig.set(Table { services, complete: true, ..Table::default() });
     };
     set(&mut rig, backends(|n| n / 2, |n| n > 1), false);
     let near: HashSet<Place> = (0..10).map(|port| chosen(&mut rig, port)).collect();
@@ -352,7 +350,7 @@ fn replicas_that_are_not_ready_take_connections_only_while_no_other_does() {
     let set = |rig: &mut Rig, backends: &[Backend]| {
         let service = Service { backends: backends.into(), ..Service::default() };
         let services = [(FRONT.0, service)].into();
-        rig.0.set(Table { services, complete: true, ..Table::default() });
+        rig.set(Table { services, complete: true, ..Table::default() });
     };
     // The replica terminates before its successor is ready.
     let starting = Backend::new(replica(4), false).with(Condition::Running, true);
@@ -377,7 +375,7 @@ fn a_replica_may_have_a_port_of_its_own() {
     let mut rig = Rig::new(0..6);
     let backend = Backend { port: 3307.try_into().ok(), ..Backend::new(replica(4), true) };
     let service = Service { backends: [backend].into(), ..Service::default() };
-    rig.0.set(Table { services: [(FRONT.0, service)].into(), complete: true, ..Table::default() });
+    rig.set(Table { services: [(FRONT.0, service)].into(), complete: true, ..Table::default() });
     assert_eq!(chosen(&mut rig, 1), (replica(4), 3307));
     let (inner, bytes) = packet(PROTOCOL_TCP, (replica(4), 3307), client(1), SYN | ACK, 9);
     let answer = rig.0.inward(1, &inner, &bytes).unwrap();
@@ -403,12 +401,13 @@ proptest! {
                 }
                 4 => {
                     let (inner, bytes) = packet(PROTOCOL_TCP, (Ipv4Addr::new(8, 8, 8, 8), port), (replica(0), 80), flags, 9);
-                    rig.0.external_request(now_us, Ipv4Addr::new(10, 0, n, 1), &inner, &bytes);
+                    let (gateway, ends) = (Ipv4Addr::new(10, 0, n, 1), places(&inner).unwrap());
+                    rig.0.external_request(now_us, gateway, ends, (&inner, &bytes)).unwrap();
                 }
-                5 => { rig.0.set(table((0..6).filter(|m| flags >> m & 1 == 0))); }
+                5 => { rig.set(table((0..6).filter(|m| flags >> m & 1 == 0))); }
                 _ => rig.0.on_peer_packet(PeerId(u16::from(n))),
             }
-            rig.0.flows.check();
+            rig.0.connections.check();
         }
     }
 }
@@ -440,12 +439,30 @@ fn connections_to_a_lost_replica_are_reset_when_it_has_been_replaced() {
         bytes.push(0);
         rig.0.outward(9 * S, POD, (&inner, &bytes), FRONT, end_of);
     }
-    rig.0.now_us = 11 * S;
     let mut resets = |has_replacement: Option<bool>| {
         let lost = has_replacement.map(|has| (replica(2), has)).into_iter().collect();
-        Vec::from_iter(rig.0.set(Table { lost, ..table([4]) }).iter().map(|reset| reset.to.1))
+        Vec::from_iter(rig.set(Table { lost, ..table([4]) }).iter().map(|reset| reset.to.1))
     };
     assert!(resets(Some(false)).is_empty());
     assert_eq!(resets(Some(true)), [request]);
-    assert_eq!(resets(None), [old, idle, half_closed]);
+    assert_eq!(resets(None), [half_closed, idle, old]);
+}
+
+#[test]
+fn a_large_table_is_cleaned_in_slices_and_only_when_a_backend_has_gone() {
+    let mut rig = Rig::new([2, 4]);
+    for port in 0..2_000 {
+        let to = rig.opens(0, port);
+        rig.answers(0, port, to, SYN | ACK);
+    }
+    rig.0.set(table([2, 4, 5]));
+    assert!(!rig.0.needs_cleanup());
+    let mut slices = vec![rig.set(table([2])).len()];
+    // Another change comes in between.
+    slices.push(rig.set(table([2, 3])).len());
+    while rig.0.needs_cleanup() {
+        slices.push(rig.0.clean_up(S).len());
+    }
+    assert!(slices.iter().all(|resets| *resets < 130), "{slices:?}");
+    assert_eq!((slices.iter().sum::<usize>(), rig.0.connections.len()), (1_000, 1_000));
 }

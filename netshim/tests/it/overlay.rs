@@ -15,6 +15,7 @@ use netshim::policy::{AllowList, Rules, Sides};
 use netshim::service::Backend;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
+mod connections;
 mod host;
 
 use crate::support::{self, *};

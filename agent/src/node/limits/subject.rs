@@ -27,7 +27,9 @@ pub(super) fn describe(
                 .or_else(|| pod((*port.ip()).into()))
                 .unwrap_or_else(|| Subject { text: port.ip().to_string(), app: None });
             let client = client.map(|ip| format!("client {ip} of ")).unwrap_or_default();
-            Subject { text: format!("{client}port {} of {text}", port.port()), app }
+            let port = Some(port.port()).filter(|port| *port != 0);
+            let port = port.map(|port| format!("port {port} of ")).unwrap_or_default();
+            Subject { text: format!("{client}{port}{text}"), app }
         }),
         Holder::App(app) if app.is_empty() => Subject::default(),
         Holder::App(app) => of_app("app", app.clone()),

@@ -12,6 +12,7 @@ use crate::ipam::PodAddr;
 use crate::keys::{Psk, SecretKey};
 use crate::session::Identity;
 
+pub(in super::super) const MEMORY_BYTES: u64 = 128 << 20;
 const MTU: u16 = 1_400;
 const POD: End = End::Pod(PodId(2));
 /// Steps of one run.
@@ -56,6 +57,10 @@ impl Ports for Wires {
         SendResult::Ok
     }
 
+    fn unsent_bytes(&self) -> usize {
+        0
+    }
+
     fn write(
         &mut self,
         to: End,
@@ -75,11 +80,29 @@ impl Ports for Wires {
     }
 }
 
+impl<R: Rng> Engine<R> {
+    /// Handles the result of one receive call at once.
+    pub(super) fn udp_datagrams(
+        &mut self,
+        now_us: u64,
+        from: SocketAddr,
+        buffer: &mut [u8],
+        segment: usize,
+        ports: &mut Wires,
+    ) {
+        let (mut runs, segment) = (Vec::new(), segment.max(1));
+        self.open_datagrams(now_us, from, (buffer, segment), &mut runs, ports);
+        for Run { peer, range, .. } in runs {
+            self.deliver_run(now_us, peer, (&mut buffer[range], segment), ports);
+        }
+    }
+}
+
 fn node6(n: u16) -> Prefix6 {
     format!("fd00:1:2:0:0:{n:x}::/96").parse().expect("a prefix")
 }
 
-fn underlay(n: u16) -> SocketAddr {
+pub(in super::super) fn underlay(n: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, n as u8], 7401))
 }
 
@@ -89,14 +112,18 @@ fn pod(n: u16) -> PodAddr {
 }
 
 /// Nodes 1 and 2 with a pod each, and a session between the two.
-struct Pair {
-    now_us: u64,
-    engines: [Engine<Xoshiro256PlusPlus>; 2],
+pub(in super::super) struct Pair {
+    pub(in super::super) now_us: u64,
+    pub(in super::super) engines: [Engine<Xoshiro256PlusPlus>; 2],
     wires: [Wires; 2],
 }
 
 impl Pair {
     fn new(offload: bool) -> Self {
+        Self::with_egress(offload, false)
+    }
+
+    pub(in super::super) fn with_egress(offload: bool, egress: bool) -> Self {
         let keys = [1u8, 2].map(|n| SecretKey::from_bytes([n; 32]));
         let engine = |at: usize| {
             let (me, other) = (at as u16 + 1, 2 - at as u16);
@@ -114,7 +141,7 @@ impl Pair {
                 prefix4: OVERLAY4.node(me),
                 prefix6: node6(me),
                 overlay6: "fd00:1:2::/48".parse().expect("a prefix"),
-                egress: false,
+                egress,
             };
             let mut pods = Pods::default();
             pods.insert(pod(me)).expect("there is room");
@@ -125,12 +152,21 @@ impl Pair {
                 names: false,
                 mtu: MTU,
             };
-            Engine::new(path, sessions, Arc::new(Counters::default()), rng, 0)
+            Engine::new(path, sessions, Arc::new(Counters::default()), rng, MEMORY_BYTES)
         };
         let wires = [0, 1].map(|_| Wires { offload, ..Wires::default() });
         let mut pair = Self { now_us: 1_000, engines: [engine(0), engine(1)], wires };
         pair.hello();
         pair
+    }
+
+    /// The datagram in which node 2 would send this packet.
+    #[cfg(test)]
+    pub(in super::super) fn sealed(&mut self, packet: &[u8]) -> Vec<u8> {
+        let parts = [&[0; DATA_HEADER_LEN][..], &Meta::WHOLE.emit(), packet, &[0; TAG_LEN]];
+        let mut datagram = parts.concat();
+        self.engines[1].sessions.seal(self.now_us, PeerId(0), &mut datagram).expect("a session");
+        datagram
     }
 
     /// A good packet from pod to pod gets through.

@@ -8,6 +8,7 @@ use super::{Engine, Ports, carry_checksum};
 use crate::counters::{Count, Counters, DropReason};
 use crate::forwarding::{End, icmp};
 use crate::gso::{CoalescedPacket, LargePacket, open_checksum};
+use crate::session::Bucket;
 use crate::wire::{self, Inner, Meta, VnetHdr};
 
 impl<R: Rng> Engine<R> {
@@ -105,7 +106,8 @@ impl<R: Rng> Engine<R> {
         ports: &mut impl Ports,
     ) {
         let Some(reply) = icmp::error(reason, inner, packet, gateway, reply) else { return };
-        if !self.icmp_bucket.take(now_us) {
+        let new = || Bucket::new(icmp::ERRORS_PER_S_MAX, icmp::ERRORS_BURST, now_us);
+        if !self.icmp_buckets.entry(to).or_insert_with(new).take(now_us) {
             return self.counters.add(Count::IcmpLimited, 1);
         }
         self.counters.add(Count::IcmpSent, 1);

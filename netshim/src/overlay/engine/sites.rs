@@ -58,9 +58,9 @@ impl Border {
 impl<R: Rng> Engine<R> {
     /// Replaces the routes to other sites, and resets the clients of replicas that are gone.
     pub(in super::super) fn set_sites(&mut self, mut table: Table, ports: &mut impl Ports) {
-        let resets = self.services.set_remote(std::mem::take(&mut table.services));
-        self.sites.get_or_insert_default().table = table;
-        self.reset_clients(resets, ports);
+        self.services.set_remote(std::mem::take(&mut table.services));
+        self.sites = Some(Box::new(table));
+        self.maintain_connections(self.now_us, ports);
     }
 
     /// Routes a packet with an alias at either end; `None` for all others.
@@ -91,14 +91,14 @@ impl<R: Rng> Engine<R> {
         if matches!(from, End::Peer(_)) {
             return Verdict::Forward(End::Gateway);
         }
-        let (Some(filter), Some(flow)) = (&mut self.sites, service::places(inner)) else {
+        let (Some(table), Some(flow)) = (&self.sites, service::places(inner)) else {
             return Verdict::Refuse(DropReason::NoPeer, icmp::Reason::NoRoute);
         };
-        if !filter.passes(now_us, inner, packet) {
+        if !table.passes(now_us, (inner, packet), &mut self.services.connections) {
             return Verdict::Refuse(DropReason::Policy, icmp::Reason::Prohibited);
         }
         let routes = &self.path.routes;
-        let end = filter.table.gateway(flow).map(IpAddr::V4).and_then(|gateway| {
+        let end = table.gateway(flow).map(IpAddr::V4).and_then(|gateway| {
             let is_here = routes.gateway(gateway) == Some(gateway);
             if is_here { Some(End::Gateway) } else { routes.peer_of(gateway).map(End::Peer) }
         });
@@ -120,7 +120,8 @@ impl<R: Rng> Engine<R> {
                 _ => Verdict::Drop(DropReason::NotMine),
             };
         }
-        if !self.sites.as_mut().is_some_and(|filter| filter.passes(now_us, inner, packet)) {
+        let connections = &mut self.services.connections;
+        if !self.sites.as_ref().is_some_and(|it| it.passes(now_us, (inner, packet), connections)) {
             return Verdict::Drop(DropReason::Policy);
         }
         // The node itself gets only replies to its own connections.
@@ -169,7 +170,7 @@ mod tests {
     use rand::SeedableRng as _;
     use rand::rngs::Xoshiro256PlusPlus;
 
-    use super::super::fuzz::Wires;
+    use super::super::fuzz::{MEMORY_BYTES, Wires};
     use super::*;
     use crate::addr::OVERLAY4;
     use crate::forwarding::{OwnPrefixes, Path, PodId, Pods, Routes};
@@ -202,7 +203,7 @@ mod tests {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
         let (key, psk) = (SecretKey::from_bytes([1; 32]), Psk::from_bytes([2; 32]));
         let sessions = Sessions::new(Identity { key, psk, boot: 1, aes: true }, 0, &mut rng);
-        let mut engine = Engine::new(path, sessions, Arc::default(), rng, 0);
+        let mut engine = Engine::new(path, sessions, Arc::default(), rng, MEMORY_BYTES);
         let access = Access { from: [(1, vec![vec![80]])].into(), ..Access::default() };
         let table = Table {
             gateways: [(1, vec![NODE]), (2, vec![NODE])].into(),

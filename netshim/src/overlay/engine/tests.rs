@@ -3,6 +3,7 @@
 mod fragmented;
 mod mtu;
 mod services;
+mod tracked;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -10,10 +11,11 @@ use std::net::Ipv4Addr;
 use proptest::prelude::*;
 use rand::TryRng;
 
-use super::fuzz::Wires;
+use super::fuzz::{MEMORY_BYTES, Wires};
 use super::*;
 use crate::addr::{OVERLAY4, Prefix6};
-use crate::forwarding::{OwnPrefixes, PeerPrefixes, PodId, Pods, Routes};
+use crate::connections::{ACK, RST, SYN};
+use crate::forwarding::{OwnPrefixes, PeerPrefixes, PodId, Pods, RESOLVER, Routes};
 use crate::ipam::PodAddr;
 use crate::keys::{Psk, SecretKey};
 use crate::service::{Backend, Service, Table};
@@ -119,7 +121,7 @@ impl World {
             .unwrap();
             let routes = Routes::new(own, &prefixes);
             let path = Path { routes, pods, host: true, names: true, mtu: MTU };
-            Engine::new(path, sessions, counters[at].clone(), rng, 0)
+            Engine::new(path, sessions, counters[at].clone(), rng, MEMORY_BYTES)
         };
         let ports =
             [Wires { offload, ..Default::default() }, Wires { offload, ..Default::default() }];
@@ -300,9 +302,6 @@ fn segment(
     packet[36..38].copy_from_slice(&sum.to_be_bytes());
     packet
 }
-
-const SYN: u8 = 2;
-const ACK: u8 = 16;
 
 #[test]
 fn a_large_packet_crosses_in_few_calls_and_arrives_large() {
@@ -526,11 +525,9 @@ fn a_full_socket_loses_nothing_that_was_batched() {
     let mut world = World::connected(true);
     world.pod_sends(0, VnetHdr::default(), &udp(pod4(1), pod4(2), b"waits"));
     world.ports[0].full = true;
-    assert!(!world.engines[0].flush(&mut world.ports[0]));
-    assert!(world.engines[0].blocked);
+    world.run(10_000);
+    assert!(world.ports[1].written.is_empty());
     world.ports[0].full = false;
-    assert!(world.engines[0].flush(&mut world.ports[0]));
-    assert!(!world.engines[0].blocked);
     world.settle();
     assert_eq!(world.ports[1].written.len(), 1);
 }

@@ -7,7 +7,7 @@ use rand::Rng;
 use super::{Engine, Ports};
 use crate::counters::DropReason;
 use crate::forwarding::{End, icmp, reset};
-use crate::service::{self, Outward, Place, Reset, Table, TableUpdate};
+use crate::service::{self, Outward, Place, Table, TableUpdate};
 use crate::session::PeerId;
 use crate::sites;
 use crate::wire::{self, Inner, PROTOCOL_ICMP, PROTOCOL_TCP, Side, VnetHdr};
@@ -26,6 +26,10 @@ impl Route {
         Self { to: Some(end), sent: None }
     }
 
+    pub(super) fn is_translated(&self) -> bool {
+        self.sent.is_some()
+    }
+
     /// Undoes the translation. An ICMP error quotes the packet, and the sender must recognise its
     /// connection in it (RFC 5508, 4).
     pub(super) fn restore(&self, packet: &mut [u8], inner: &mut Inner, open: bool) {
@@ -39,8 +43,8 @@ impl Route {
 impl<R: Rng> Engine<R> {
     /// Replaces the services, and resets the clients of removed replicas.
     pub(in super::super) fn set_services(&mut self, table: Table, ports: &mut impl Ports) {
-        let resets = self.services.set(table);
-        self.reset_clients(resets, ports);
+        self.services.set(table);
+        self.maintain_connections(self.now_us, ports);
     }
 
     /// The same for a change of the services.
@@ -49,15 +53,8 @@ impl<R: Rng> Engine<R> {
         update: TableUpdate,
         ports: &mut impl Ports,
     ) {
-        let resets = self.services.update(update);
-        self.reset_clients(resets, ports);
-    }
-
-    pub(super) fn reset_clients(&mut self, resets: Vec<Reset>, ports: &mut impl Ports) {
-        for told in resets {
-            let bytes = reset::segment((told.from, told.to), told.sequence, None);
-            self.local(told.client, VnetHdr::default(), &bytes, ports);
-        }
+        self.services.update(update);
+        self.maintain_connections(self.now_us, ports);
     }
 
     /// Translates a packet from a pod or the host. Returns `None` if it has been handled
@@ -84,7 +81,8 @@ impl<R: Rng> Engine<R> {
         let sent = service::places(inner);
         if answers {
             if let Some(end) = self.answer(now_us, inner, packet, open) {
-                return Some(Route { to: Some(end), sent });
+                let is_wanted = end != End::Host || !reset::answers_keepalive(inner, packet);
+                return is_wanted.then_some(Route { to: Some(end), sent });
             }
             let back =
                 if is_pod { self.services.external_reply(now_us, inner, packet) } else { None };
@@ -119,7 +117,7 @@ impl<R: Rng> Engine<R> {
         }
         let end_of = |ip| match sites::site_of(ip) {
             Some(_) => {
-                let allowed = filter?.table.may_connect(sent?.0.0, (ip, service.1));
+                let allowed = filter?.may_connect(sent?.0.0, (ip, service.1));
                 (allowed && !pinned).then_some(End::Gateway)
             }
             None => path.end_of(ip),
@@ -168,7 +166,7 @@ impl<R: Rng> Engine<R> {
         open: bool,
     ) -> Option<End> {
         let answer = self.services.inward(now_us, inner, packet)?;
-        self.following = Some(answer.flow);
+        self.following = answer.flow;
         wire::readdress(packet, inner, Side::Source, answer.from, open);
         readdress(packet, inner, Side::Destination, answer.to, open);
         Some(answer.end)
@@ -176,6 +174,9 @@ impl<R: Rng> Engine<R> {
 
     /// Translates a packet from a peer: a reply to a local client, or a packet of an external
     /// client that entered there. Returns `None` to route it normally.
+    ///
+    /// # Errors
+    /// The reason to drop it.
     pub(super) fn inbound(
         &mut self,
         now_us: u64,
@@ -183,20 +184,29 @@ impl<R: Rng> Engine<R> {
         inner: &mut Inner,
         packet: &mut [u8],
         open: bool,
-    ) -> Option<End> {
+    ) -> Result<Option<End>, DropReason> {
         self.services.on_peer_packet(peer);
         if self.path.routes.is_outside(inner.source) {
-            let IpAddr::V4(ip) = inner.destination else { return None };
-            let pod = self.path.end_of(ip).filter(|end| matches!(end, End::Pod(_)))?;
-            let gateway = self.path.routes.gateway_of(peer)?;
-            let client = self.services.external_request(now_us, gateway, inner, packet)?;
-            readdress(packet, inner, Side::Source, client, open);
-            return Some(pod);
+            let (Some(ends), Some(pod), Some(gateway)) = (
+                service::places(inner),
+                self.path.pods.find(inner.destination),
+                self.path.routes.gateway_of(peer),
+            ) else {
+                return Ok(None);
+            };
+            let client = self.services.external_request(now_us, gateway, ends, (inner, packet));
+            readdress(packet, inner, Side::Source, client.or(Err(DropReason::FlowsFull))?, open);
+            return Ok(Some(End::Pod(pod)));
         }
         if !self.services.in_use() || self.path.routes.peer_of(inner.source) != Some(peer) {
-            return None;
+            return Ok(None);
         }
-        self.answer(now_us, inner, packet, open)
+        match self.answer(now_us, inner, packet, open) {
+            Some(End::Host) if reset::answers_keepalive(inner, packet) => {
+                Err(DropReason::NoBackend)
+            }
+            end => Ok(end),
+        }
     }
 
     /// Passes an ICMP error about a reply on to the replica that sent it. That is how a replica

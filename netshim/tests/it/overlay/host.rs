@@ -63,6 +63,8 @@ fn the_host_interface_follows_the_prefix_and_goes_on_request() {
         let addresses = support::ip_output("addr show mesh0");
         assert!(addresses.contains("inet 100.64.5.1/32"), "{addresses}");
         assert!(!addresses.contains("100.64.1.1/32"), "{addresses}");
+        let link = support::ip_output("-d link show mesh0");
+        assert!(link.contains("gso_max_segs 2048"), "an upload's packets stay whole: {link}");
     });
     let mut node = net.nodes.into_iter().next().unwrap();
     drop(node.overlay.take());

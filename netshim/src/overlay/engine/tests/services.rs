@@ -124,19 +124,6 @@ fn rejected_and_late_service_packets_are_counted() {
     sends(&mut world, 1, (FRONT, 80), ACK);
     assert_eq!(world.drops(0, DropReason::NoBackend), 2, "no service, no such connection");
 
-    // An earlier agent has left a table full of active connections.
-    let connection = |n: usize| {
-        let mut record = [0; 32];
-        let ([_, a, b, c], [w, x, y, z]) = ((n as u32).to_be_bytes(), pod4(2).octets());
-        record[..10].copy_from_slice(&[2, 0, PROTOCOL_TCP, 1, 100, 124, 0, 7, 0, 80]);
-        record[10..22].copy_from_slice(&[9, a, b, c, 0, 7, w, x, y, z, 0, 80]);
-        record
-    };
-    let file: Vec<u8> = (0..crate::service::FLOWS_MAX).flat_map(connection).collect();
-    world.engines[0].services.restore(world.now_us, &file);
-    sends(&mut world, 2, (FRONT, 80), SYN);
-    assert_eq!(world.drops(0, DropReason::FlowsFull), 1);
-
     world.pod_sends(0, VnetHdr::default(), &udp(pod4(1), pod4(2), b"late"));
     assert!(world.engines[0].flush(&mut world.ports[0]));
     let late = world.ports[0].sent.pop().expect("a datagram");
