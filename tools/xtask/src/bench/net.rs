@@ -1,5 +1,5 @@
 //! The effect of replica changes on a service's clients, on a dev flock with a new connection per
-//! request; and the cost of packets and DNS queries.
+//! request; the cost of packets and DNS queries; and the effect of floods on neighbours.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,13 +13,32 @@ use testkit::Flock;
 use super::{Better, Figure, Options, Report};
 use crate::run;
 
+mod lab;
+mod neighbours;
 mod nodes;
 mod programs;
+mod traffic;
 
 /// The prefixes of the metric names.
-pub(crate) const NAMES: [&str; 13] = [
-    "update", "scale", "drain", "agent", "restart", "name", "power", "upgrade", "nginx",
-    "postgres", "packet", "answer", "nodes",
+pub(crate) const NAMES: [&str; 18] = [
+    "update",
+    "scale",
+    "drain",
+    "agent",
+    "restart",
+    "name",
+    "power",
+    "upgrade",
+    "nginx",
+    "postgres",
+    "packet",
+    "answer",
+    "nodes",
+    "cost_",
+    "upload_",
+    "neighbour_",
+    "handshakes_",
+    "table_",
 ];
 /// CPU time ratios, as (the example's name, our name, upper bound).
 const COSTS: [(&str, &str, f64); 4] = [
@@ -147,6 +166,9 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     }
     if wanted("nodes") {
         nodes::run(options, report)?;
+    }
+    if NAMES[13..].iter().any(|name| wanted(name)) {
+        neighbours::run(options, report)?;
     }
     if NAMES[..7].iter().any(|name| wanted(name)) { changes(options, report) } else { Ok(()) }
 }

@@ -155,7 +155,7 @@ fn compare(rounds: &[[Samples; 2]], report: &mut Report) -> Result<()> {
 }
 
 /// Returns a directory with this `quelead` and the other programs of this build.
-fn install(name: &str, built: &Path, quelead: &[u8]) -> Result<PathBuf> {
+pub(super) fn install(name: &str, built: &Path, quelead: &[u8]) -> Result<PathBuf> {
     let dir = run::root().join("target/bench-release").join(name);
     fs::create_dir_all(&dir)?;
     for program in ["quelea", "hello"] {
