@@ -1,9 +1,9 @@
 #!/bin/bash
-# shellcheck disable=SC2016,SC2317
-# Runs the stored flock on the agent of 6caf57c, upgrades it node by node, and takes it back, while clients make requests.
+# shellcheck disable=SC2016,SC2119,SC2317
+# Runs the stored flock on the agent of 76089eb, upgrades it node by node, and takes it back, while clients make requests.
 # No pod may restart, and no request may fail.
 #
-#   ./upgrade.sh BIN_DIR AGENT CLIENT  BIN_DIR holds quelea and quelead; AGENT and CLIENT are those of 6caf57c
+#   ./upgrade.sh BIN_DIR AGENT CLIENT  BIN_DIR holds quelea and quelead; AGENT and CLIENT are those of 76089eb
 #
 # Prints a line for each loss and ends with 0 if there is none, 1 if there is one, 2 if it could not look.
 here=$(cd "$(dirname "$0")" && pwd)
@@ -17,18 +17,18 @@ alone "$BIN" "$released" "$released_client"
 zstd -dc --long=27 "$here/data/stored.tar.zst" | tar --numeric-owner --xattrs --warning=no-timestamp -xf - || exit 2
 surroundings
 flock_id berlin
-plug_in
 cp "$released" old && cp "$BIN/quelead" new || exit 2
 
 # installs BUILD NODE: by rename, as a package manager does it, so that running programs keep their file.
 installs() { mkdir -p "bin/$2" && ln "$1" "bin/$2/next" && mv "bin/$2/next" "bin/$2/quelead"; }
 agent_of() { pgrep -of "quelead agent --config .*/$1.toml"; }
-runs() { [ "/proc/$(agent_of "$2")/exe" -ef "$1" ]; } # runs BUILD NODE
-# Every app has its replicas, except one that is never ready and one whose commit fails.
-is_steady() { q ps | is_true '.apps[] | select(.app != "member" and .namespace != "bad" and .kind == "service") | .phase == "stopped" or (.phase == "steady" and .ready == .desired)'; }
+has_build() { [ "/proc/$(agent_of "$2")/exe" -ef "$1" ]; } # has_build BUILD NODE
+# The stored releases of these namespaces are paused, with an app that keeps crashing.
+healthy='select(.namespace != "halted" and .namespace != "dropped")'
+is_steady() { q ps | is_true ".apps[] | $healthy"' | select(.kind == "service") | .phase == "stopped" or ((.phase == "steady" or .phase == "undone") and .ready == .desired)'; }
 # A restart shows in a pod's claim or count, and in the process id of its program.
 pods() {
-    q ps | jq -r '.pods[] | select(.ready and .namespace != "quelea-system") | "\(.namespace)/\(.name) is still \(.claim) on \(.node), after \(.restarts) restarts"'
+    q ps | jq -r ".pods[] | $healthy"' | select(.ready and .namespace != "quelea-system") | "\(.namespace)/\(.name) is still \(.claim) on \(.node), after \(.restarts) restarts"'
     pgrep -af '^/tool (serve|wait)' | sed 's/^/still running: /'
 }
 # client NAME REGEX COMMAND...: repeats a request for as long as the file `serving` exists.
@@ -46,20 +46,22 @@ both_have_asked() { [ -s requests.https ] && [ -s requests.port ]; }
 switch() { # switch BUILD NODE
     installs "$1" "$2"
     kill "$(agent_of "$2")"
-    soon does "$2 runs the $1 build" runs "$1" "$2"
+    soon does "$2 runs the $1 build" has_build "$1" "$2"
     does "the flock is whole with the $1 build on $2" berlin_is_up
     rm -f requests.*
     soon does "clients are served with the $1 build on $2" both_have_asked
     part "$2 runs the $1 build"
 }
 start_nodes() {
-    local n
-    for n in 1 2 3; do BIN=$WORK/bin/n$n node_start "n$n" "$n" "$WORK/nodes/n$n/n$n.toml"; done
+    BIN=$WORK/bin/n1 node_start n1 1 "$WORK/nodes/n1/n1.toml"
+    BIN=$WORK/bin/n2 node_start n2 $'2/16 dev eth0\naddr add 10.78.0.2' "$WORK/nodes/n2/n2.toml"
+    BIN=$WORK/bin/n3 node_start n3 3 "$WORK/nodes/n3/n3.toml"
     berlin_is_up
 }
 is_intact() { # is_intact WHEN
     soon does "the apps are steady$1" is_steady
-    beside on_pools "$1"
+    beside of_finished
+    beside of_undone
     beside of_settings
     for facts in decided lived; do beside soon tells $facts $facts; done
     together
@@ -67,7 +69,10 @@ is_intact() { # is_intact WHEN
 
 for name in n1 n2 n3; do installs old $name; done
 start_nodes || { lost "the release does not start on what it stored"; verdict; exit; }
-for name in n1 n2 n3; do does "$name runs the release" runs old "$name"; done
+for name in n1 n2 n3; do does "$name runs the release" has_build old "$name"; done
+# The stored releases that were under way replace pods, so they have to end first.
+of_finished
+of_undone
 soon does "the CA of the ingress" eval 'quelea ingress ca >ingress-ca.pem'
 # No stored app has a certificate, or a port on the nodes' own addresses.
 does "an app for the clients" quelea run --detach - <<'END'
@@ -80,7 +85,7 @@ soon does "the apps run" is_steady
 soon prints 'front /x' "the release serves a host name" https
 soon matches '^front.0 /' "the release serves a published port" port
 pods >before
-for line in 'shop/web.0 is still' 'site/worker.0 is still' 'still running: .* serve'; do
+for line in 'finished/store.0 is still' 'site/web.0 is still' 'still running: .* serve'; do
     matches "$line" "what runs is known" cat before
 done
 [ ! -s losses ] || { verdict; exit; }
@@ -144,7 +149,8 @@ take_turns quelea "$released_client" 5
 does "the project is deleted" "$released_client" rm turns.yaml
 is_intact ", after the upgrade"
 # With a receipt that this build misread, the directories would be copied again and their apps restarted.
-does "the project with bind mounts, unchanged" quelea run $files/site --detach
+site 2
+does "the project with bind mounts, unchanged" up site --detach
 
 # The release has to read what this build writes.
 mixed n1 3
@@ -166,5 +172,6 @@ start_nodes || lost "the release does not start on what this build stored"
 is_intact ", after going back and a power cut"
 has_later ", after going back and a power cut"
 # This changes apps, so it comes last.
-in_effect true
+serving team
+in_effect
 verdict
