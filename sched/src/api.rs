@@ -191,6 +191,8 @@ pub enum Input<'a> {
 /// The agent's observation of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PodObservation {
+    /// Its node has no address for it yet. Any later state ends the wait.
+    AwaitsAddress,
     /// Its image is being fetched; it will have this address.
     Pulling { ip: String },
     /// Its network and containers are being made.

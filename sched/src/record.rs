@@ -289,6 +289,10 @@ tagged! {
         38 => interrupted: bool,
         /// It was provisional and has outlasted that, so the pod that it replaces gives way.
         39 => replacement: bool,
+        /// Its node has no address for it yet.
+        40 => awaits_address: bool,
+        /// The seconds from its admission to the end of that wait; 0 if it has not waited.
+        41 => address_wait_s: u32,
     }
 }
 

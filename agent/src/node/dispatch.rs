@@ -69,6 +69,24 @@ impl Node {
         }
     }
 
+    /// Starts the queued pods that can have an address now, and reports that the others wait.
+    pub(super) fn start_queued_pods(&mut self, now_us: u64) {
+        while let Some(claim) = self.network.next_to_start(now_us) {
+            self.start_or_fail(claim);
+        }
+        for claim in self.network.address_queue.unreported() {
+            self.out.observe(claim, PodObservation::AwaitsAddress);
+        }
+    }
+
+    fn start_or_fail(&mut self, claim: sched::Claim) {
+        let id = claim.id.clone();
+        if let Err(error) = self.start_pod(claim) {
+            let reason = error.to_string();
+            self.out.observe(&id, PodObservation::Failed { reason, retryable: true });
+        }
+    }
+
     /// Collects a new pod's secrets, address, volumes and images. A failure is retried.
     fn start_pod(&mut self, claim: sched::Claim) -> Result<(), Error> {
         let Self { cluster, network, pods, images, volumes, out, .. } = self;
@@ -82,7 +100,7 @@ impl Node {
             task: super::services::bgp::mounts_for(&claim.record, cluster)
                 .unwrap_or_else(|| self.backups.mounts_for(&claim.record)),
         };
-        let addr = network.allocate_address(cluster)?;
+        let addr = network.allocate_address(&claim.record, cluster)?;
         let epoch = volumes.claim(&claim, cluster, pods, out);
         if claim.spec.has_data() || !claim.record.volumes.is_empty() {
             let pod = format!("{}/{}", claim.record.namespace, claim.record.pod_name());
@@ -91,7 +109,7 @@ impl Node {
                 Err(error) => tracing::debug!("volumes: {pod} may not start here: {error}"),
             }
         }
-        let epoch = epoch.inspect_err(|_| network.release_address(addr, cluster))?;
+        let epoch = epoch.inspect_err(|_| network.release_address(addr, &claim.record, cluster))?;
         pods.start(images.for_this_platform(claim), addr, epoch, sources, cluster, out);
         Ok(())
     }
@@ -294,18 +312,17 @@ impl Shell for Node {
     }
 
     fn start(&mut self, claim: sched::Claim) {
-        let id = claim.id.clone();
-        if self.pods.get(&id).is_some() {
+        if self.pods.get(&claim.id).is_some() {
             return;
         }
         failpoint::hit("admitted");
-        if let Err(error) = self.start_pod(claim) {
-            let reason = error.to_string();
-            self.out.observe(&id, PodObservation::Failed { reason, retryable: true });
+        if let Some(claim) = self.network.start_or_queue(claim, self.cluster.clock.now_us()) {
+            self.start_or_fail(claim);
         }
     }
 
     fn stop(&mut self, claim: String, grace_ms: u64) {
+        self.network.address_queue.remove(&claim);
         // All replicas stop for the move of a named volume, so none could take over connections.
         let is_shared = self.pods.get(&claim).is_some_and(|pod| !pod.record().volumes.is_empty());
         let drain_ms = match is_shared && self.volumes.is_stopping_for_move(&claim) {
@@ -369,6 +386,7 @@ impl Shell for Node {
     }
 
     fn stop_all(&mut self, grace_ms: u64) {
+        self.network.address_queue.claims().into_iter().for_each(|claim| self.stop(claim, 0));
         self.pods.stop_all(grace_ms, &self.cluster, &mut self.out);
     }
 

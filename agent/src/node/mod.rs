@@ -444,7 +444,7 @@ impl Handler for Node {
                     // A pod that had ended before a move began reports nothing more.
                     volumes.pod_stopped_for_move(&claim);
                     volumes.duplicate_ended(&checkpoint.record, cluster, pods, out);
-                    network.release_address(checkpoint.addr, cluster);
+                    network.release_address(checkpoint.addr, &checkpoint.record, cluster);
                     // If this is refused, the images merely seem unused for longer.
                     let _ = out.submit_job(Job::Used { digests: checkpoint.images });
                 }
@@ -498,6 +498,7 @@ impl Handler for Node {
         if cluster.join_timed_out(now_us) && !machine.in_maintenance() {
             network.step_ipam(netshim::ipam::Input::Synced, cluster, out);
         }
+        self.start_queued_pods(now_us);
         wiring::watch_shutdown(self);
         wiring::advance_releases(self);
         if self.machine.is_heartbeat_due(now_us) {

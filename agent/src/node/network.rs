@@ -1,6 +1,8 @@
 //! The pod network: this node's prefix, its pods' addresses, and the overlay's peers.
 
+mod address_queue;
 mod addresses;
+mod allocation;
 mod host;
 pub(super) mod paths;
 pub(super) mod routes;
@@ -51,6 +53,7 @@ pub(crate) struct Network {
     overlay: Arc<Overlay>,
     /// `None` while this node has no prefix.
     pub(super) addresses: Option<PodAddresses>,
+    pub(super) address_queue: address_queue::AddressQueue,
     /// A prefix whose set-up has failed, and when it is tried again.
     retry: Option<(Prefix4, u64)>,
     peers_stale: bool,
@@ -81,6 +84,7 @@ impl Network {
             ipam,
             overlay: Arc::new(overlay),
             addresses: None,
+            address_queue: Default::default(),
             retry: None,
             peers_stale: false,
             peers_paused_until_us: 0,
@@ -132,6 +136,7 @@ impl Network {
             .then_some(self.peers_paused_until_us)
             .into_iter()
             .chain(self.ipam.next_deadline())
+            .chain(self.address_queue.next_deadline())
             .chain(self.retry.map(|(_, at_us)| at_us));
         deadlines.chain(self.restarting.values().copied()).min()
     }
@@ -249,6 +254,7 @@ impl Network {
     fn prefix_lost(&mut self, prefix: Prefix4, to: &str, out: &mut Outbox) {
         out.event("network", Event::PodSubnetLost { subnet: prefix.to_string(), node: to.into() });
         (self.addresses, self.retry) = (None, None);
+        self.address_queue.wake();
         out.push(Effect::ServicesChanged);
         out.republish();
         out.push(Effect::FailPods(format!("the pod's subnet {prefix} now belongs to node {to}")));

@@ -1,4 +1,8 @@
 //! Allocates pod addresses from the node's prefixes.
+//!
+//! Other nodes map an address to an app, for network policy and for services, and learn late that a
+//! pod has ended. So a released address is quarantined, and no other app gets it meanwhile. Its own
+//! app may: a stale mapping then still names the right app, as when a container restarts in its pod.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -11,9 +15,13 @@ use crate::Error;
 /// Pods of one node: host numbers 2 to 254 of its /24 (0 and 255 are misread by old software, 1 is
 /// the gateway).
 pub const PODS_MAX: usize = 253;
-/// A released address is quarantined this long, so that a stale connection does not reach a
-/// different pod.
+/// A released address is quarantined this long.
 pub const REUSE_AFTER_US: u64 = 60_000_000;
+/// With this many addresses in quarantine, an app reuses them instead of taking more. A subnet has
+/// that many beyond a node's 250 pods, so one app's churn leaves an address for every other pod.
+const QUARANTINED_PER_APP_MAX: usize = 3;
+/// With no more free addresses than this, every app reuses its own first.
+const SCARCE: usize = PODS_MAX / 2;
 
 const FIRST: u8 = 2;
 const LAST: u8 = 254;
@@ -29,16 +37,19 @@ pub struct PodAddresses {
     generation: u32,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct Free {
     host: u8,
+    /// The end of its quarantine.
     from_us: u64,
+    /// The app whose pod had it last.
+    app: Box<str>,
 }
 
 impl PodAddresses {
     /// An empty table for the node's prefixes.
     pub fn new(prefix4: Prefix4, prefix6: Prefix6) -> Self {
-        let free = (FIRST..=LAST).map(|host| Free { host, from_us: 0 }).collect();
+        let free = (FIRST..=LAST).map(|host| Free { host, from_us: 0, app: "".into() }).collect();
         Self { prefix4, prefix6, in_use: BTreeMap::new(), free, generation: 0 }
     }
 
@@ -60,24 +71,39 @@ impl PodAddresses {
         true
     }
 
-    /// Allocates an address.
+    /// Allocates an address that is not in quarantine.
     ///
     /// # Errors
-    /// [`Error::AddressesExhausted`] when all [`PODS_MAX`] are in use or released less than
-    /// [`REUSE_AFTER_US`] ago.
+    /// [`Error::AddressesExhausted`] when all [`PODS_MAX`] are in use or in quarantine.
     pub fn allocate(&mut self, now_us: u64) -> Result<PodAddr, Error> {
-        let free_at_us = match self.free.front() {
-            Some(free) if free.from_us <= now_us => None,
-            Some(free) => Some(free.from_us),
-            None => None,
-        };
-        let free = match self.free.pop_front() {
-            Some(free) if free_at_us.is_none() => free,
-            Some(early) => {
-                self.free.push_front(early);
-                return Err(Error::AddressesExhausted { free_at_us });
-            }
-            None => return Err(Error::AddressesExhausted { free_at_us: None }),
+        self.take(self.free.iter().position(|free| free.from_us <= now_us))
+    }
+
+    /// Allocates an address for a pod of `app`, which may be one that the app has released.
+    ///
+    /// # Errors
+    /// [`Error::AddressesExhausted`] when all are in use or in quarantine after other apps.
+    pub fn allocate_for(&mut self, now_us: u64, app: &str) -> Result<PodAddr, Error> {
+        let is_own = |free: &Free| free.from_us > now_us && *free.app == *app;
+        let own = self.free.iter().filter(|free| is_own(free)).count();
+        let usable = self.free.iter().filter(|free| free.from_us <= now_us).count();
+        if own == 0 || (own < QUARANTINED_PER_APP_MAX && usable > SCARCE) {
+            return self.allocate(now_us);
+        }
+        // Taking the oldest would renew each quarantine in turn, and none would ever end.
+        self.take(self.free.iter().rposition(is_own))
+    }
+
+    /// When [`allocate_for`](Self::allocate_for) will succeed, unless an address is released or
+    /// taken first. `None` if all are in use.
+    pub fn available_at_us(&self, app: &str) -> Option<u64> {
+        self.free.iter().map(|free| if *free.app == *app { 0 } else { free.from_us }).min()
+    }
+
+    fn take(&mut self, at: Option<usize>) -> Result<PodAddr, Error> {
+        let Some(free) = at.and_then(|at| self.free.remove(at)) else {
+            let free_at_us = self.free.iter().map(|free| free.from_us).min();
+            return Err(Error::AddressesExhausted { free_at_us });
         };
         // 24 bits: wraps after 16 million pods on one node, to addresses long forgotten.
         self.generation = (self.generation + 1) & 0x00ff_ffff;
@@ -90,31 +116,46 @@ impl PodAddresses {
         Ok(addr)
     }
 
-    /// Releases an address. Returns `false` if it was not in use.
-    pub fn release(&mut self, now_us: u64, addr: PodAddr) -> bool {
+    /// Releases the address of a pod of `app`. Returns `false` if it was not in use.
+    pub fn release(&mut self, now_us: u64, addr: PodAddr, app: &str) -> bool {
         let host = addr.ip4.octets()[3];
         if self.in_use.get(&host) != Some(&addr) {
             return false;
         }
         self.in_use.remove(&host);
-        self.free.push_back(Free { host, from_us: now_us.saturating_add(REUSE_AFTER_US) });
+        let from_us = now_us.saturating_add(REUSE_AFTER_US);
+        self.free.push_back(Free { host, from_us, app: app.into() });
         true
     }
 
     /// Moves an address that was used before this table existed to the end of the free list.
     pub fn give_last(&mut self, ip4: Ipv4Addr) {
-        let host = ip4.octets()[3];
-        let at = self.free.iter().position(|free| free.host == host);
-        if self.prefix4.contains(ip4)
-            && let Some(free) = at.and_then(|at| self.free.remove(at))
-        {
+        if let Some(free) = self.remove_free(ip4) {
             self.free.push_back(free);
         }
+    }
+
+    /// The same, and keeps it from other apps than `app` until that time.
+    pub fn quarantine(&mut self, ip4: Ipv4Addr, app: &str, until_us: u64) {
+        if let Some(free) = self.remove_free(ip4) {
+            self.free.push_back(Free { from_us: until_us, app: app.into(), ..free });
+        }
+    }
+
+    fn remove_free(&mut self, ip4: Ipv4Addr) -> Option<Free> {
+        let at = self.free.iter().position(|free| self.address4(free.host) == ip4)?;
+        self.free.remove(at)
     }
 
     /// The free addresses in allocation order.
     pub fn free(&self) -> impl Iterator<Item = Ipv4Addr> + '_ {
         self.free.iter().map(|free| self.address4(free.host))
+    }
+
+    /// The addresses in quarantine, each with its app and the end of that.
+    pub fn quarantined(&self, now_us: u64) -> impl Iterator<Item = (Ipv4Addr, &str, u64)> {
+        let quarantined = self.free.iter().filter(move |free| free.from_us > now_us);
+        quarantined.map(|free| (self.address4(free.host), &*free.app, free.from_us))
     }
 
     fn address4(&self, host: u8) -> Ipv4Addr {

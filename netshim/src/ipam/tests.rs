@@ -227,8 +227,8 @@ fn pod_addresses_are_quarantined_before_reuse() {
     let mut pods = PodAddresses::new(OVERLAY4.node(5).unwrap(), prefix6(b"f", "n"));
     let first = pods.allocate(0).unwrap();
     assert_eq!(first.ip4.to_string(), "100.64.5.2");
-    assert!(pods.release(0, first));
-    assert!(!pods.release(0, first), "twice");
+    assert!(pods.release(0, first, "a"));
+    assert!(!pods.release(0, first, "a"), "twice");
     let all: Vec<_> = (0..PODS_MAX - 1).map(|_| pods.allocate(1).unwrap()).collect();
     assert!(all.iter().all(|a| *a != first));
     match pods.allocate(1) {
@@ -242,6 +242,90 @@ fn pod_addresses_are_quarantined_before_reuse() {
     assert_ne!(again.ip6, first.ip6, "an IPv6 address is not used twice");
     assert!(matches!(pods.allocate(u64::MAX), Err(Error::AddressesExhausted { free_at_us: None })));
     assert_eq!(pods.in_use().count(), PODS_MAX);
+}
+
+fn subnet() -> PodAddresses {
+    PodAddresses::new(OVERLAY4.node(5).unwrap(), prefix6(b"f", "n"))
+}
+
+fn start(pods: &mut PodAddresses, now_us: u64, app: &str, count: usize) -> Vec<PodAddr> {
+    (0..count).map(|_| pods.allocate_for(now_us, app).unwrap()).collect()
+}
+
+fn stop(pods: &mut PodAddresses, now_us: u64, app: &str, addresses: &[PodAddr]) {
+    assert!(addresses.iter().all(|addr| pods.release(now_us, *addr, app)));
+}
+
+#[test]
+fn a_full_node_restarts_its_app_without_waiting() {
+    let mut pods = subnet();
+    let mut running = start(&mut pods, 0, "web", 250);
+    for wave in 0..40 {
+        stop(&mut pods, wave, "web", &running.drain(..62).collect::<Vec<_>>());
+        running.extend(start(&mut pods, wave, "web", 62));
+    }
+    stop(&mut pods, 40, "web", &running);
+    let others = std::iter::from_fn(|| pods.allocate_for(41, "other").ok());
+    assert_eq!(others.count(), 3, "another app gets only the addresses that were never used");
+    assert_eq!(pods.available_at_us("other"), Some(40 + REUSE_AFTER_US));
+    assert_eq!(pods.available_at_us("web"), Some(0));
+}
+
+#[test]
+fn a_replacement_gets_another_address_while_there_are_plenty() {
+    for (others, is_reused) in [(0, false), (200, true)] {
+        let mut pods = subnet();
+        start(&mut pods, 0, "other", others);
+        let old = start(&mut pods, 0, "db", 1);
+        stop(&mut pods, 1, "db", &old);
+        let new = start(&mut pods, 2, "db", 1);
+        assert_eq!(new[0].ip4 == old[0].ip4, is_reused);
+        assert_ne!(new[0].ip6, old[0].ip6);
+    }
+}
+
+#[test]
+fn churn_leaves_addresses_for_all_other_pods() {
+    // The addresses of an earlier peak have to leave quarantine although the churn goes on.
+    for peak in [0, 200] {
+        let mut pods = subnet();
+        let earlier = start(&mut pods, 0, "job", peak);
+        stop(&mut pods, 0, "job", &earlier);
+        let end_us = 2 * REUSE_AFTER_US;
+        for now_us in (0..end_us).step_by(50_000) {
+            let run = start(&mut pods, now_us, "job", 1);
+            stop(&mut pods, now_us, "job", &run);
+        }
+        start(&mut pods, end_us, "web", 250);
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_app_gets_an_address_that_another_has_just_had(
+        steps in proptest::collection::vec((0..3_usize, 0..150_usize, 0..40_000_000_u64), 1..30),
+    ) {
+        let (mut pods, mut now_us) = (subnet(), 0);
+        let mut running: [Vec<PodAddr>; 3] = Default::default();
+        let mut released = std::collections::BTreeMap::new();
+        for (number, replicas, pause_us) in steps {
+            let (app, own) = (["a", "b", "c"][number], &mut running[number]);
+            now_us += pause_us;
+            let ended = own.split_off(replicas.min(own.len()));
+            stop(&mut pods, now_us, app, &ended);
+            released.extend(ended.iter().map(|addr| (addr.ip4, (app, now_us))));
+            while own.len() < replicas {
+                let is_available = pods.available_at_us(app).is_some_and(|at| at <= now_us);
+                let given = pods.allocate_for(now_us, app);
+                assert_eq!(given.is_ok(), is_available);
+                let Ok(addr) = given else { break };
+                if let Some((before, at_us)) = released.get(&addr.ip4) {
+                    assert!(*before == app || at_us + REUSE_AFTER_US <= now_us);
+                }
+                own.push(addr);
+            }
+        }
+    }
 }
 
 #[test]

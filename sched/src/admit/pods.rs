@@ -12,6 +12,9 @@ const RETRY_MS: u64 = 500;
 const STEP_DELAY_US: u64 = 10_000_000;
 /// Bytes of a reason kept in a record.
 const REASON_MAX: usize = 1_000;
+/// It is a note, so that nodes of earlier releases show it too.
+const AWAITS_ADDRESS_TEXT: &str = "waiting for a pod address: the node's free ones belonged to \
+    other apps, and become usable a minute after their pods have ended";
 
 impl Admit {
     /// Handles an observation by the agent.
@@ -63,7 +66,15 @@ impl Admit {
         }
         let shown = local_pod.ready && self.fence_at.is_none();
         let r = &mut local_pod.record;
+        if std::mem::take(&mut r.awaits_address) {
+            let wait_s = turn.now_us.saturating_sub(local_pod.since_us).div_ceil(1_000_000);
+            r.address_wait_s = u32::try_from(wait_s).unwrap_or(u32::MAX);
+            r.note.clear();
+        }
         match observed {
+            PodObservation::AwaitsAddress => {
+                (r.awaits_address, r.note) = (true, AWAITS_ADDRESS_TEXT.to_owned());
+            }
             PodObservation::Gone => return self.remove(turn, id),
             PodObservation::Failed { reason, retryable } => {
                 return self.failed(turn, id, reason, retryable);

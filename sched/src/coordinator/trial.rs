@@ -78,7 +78,10 @@ impl Turn<'_> {
             if r.template != newest.template || !self.view.is_live(r) || r.ready || proven {
                 continue;
             }
+            // A lack of addresses says nothing about the revision.
+            let deadline_us = claim.seen_us + within_us + u64::from(r.address_wait_s) * 1_000_000;
             let cause = match r.state {
+                _ if r.awaits_address => continue,
                 ClaimState::Stopping | ClaimState::Completed => continue,
                 // It may have completed; if not, it will exit again.
                 ClaimState::Exited if newest.spec.ends() && r.restarts < RESTARTS_MIN => continue,
@@ -88,7 +91,7 @@ impl Turn<'_> {
                 ClaimState::Failed => continue,
                 ClaimState::Exited => FaultCause::Exited,
                 _ if r.restarts >= RESTARTS_MIN => FaultCause::CrashLoop,
-                _ if claim.seen_us + within_us <= self.now_us => FaultCause::NotReady,
+                _ if deadline_us <= self.now_us => FaultCause::NotReady,
                 _ => continue,
             };
             let (pod, node) = (r.pod_name(), r.node.clone());

@@ -102,6 +102,7 @@ proptest! {
             id: "0123456789ab".into(), seat: numbers[2], settled: longs[0],
             primary: unique_host, serving: daemon, fenced: daemon, version: longs[1],
             interrupted: daemon, replacement: ready, moving: ready, move_to: "m".into(),
+            awaits_address: daemon, address_wait_s: numbers[1],
             devices: vec!["a.com/gpu=0".into()],
             device_counts: [("a.com/gpu".into(), numbers[0])].into(), quota_revision: longs[2],
             provisional: ready, volumes: longs[..2].to_vec(), attachments: longs[2..4].to_vec(),

@@ -327,7 +327,7 @@ impl Node {
         ) && let (Some((addr, _)), Some(addresses)) =
             (self.leased.remove(claim), &mut self.addresses)
         {
-            addresses.release(now_us, addr);
+            addresses.release(now_us, addr, claim);
         }
         self.step_sched(now_us, wall_ms, sched::Input::Pod { claim, observed });
         wiring::watch_shutdown(&mut Turn { node: self, now_us, wall_ms, effects });

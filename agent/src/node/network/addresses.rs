@@ -4,20 +4,13 @@
 use std::net::Ipv4Addr;
 
 use compact::{BTreeMap, BTreeSet, Sort as _};
-use events::Event;
 use gossip::State;
-use netshim::ipam::PodAddr;
-use pods::plan::PodCheckpoint;
 use sched::record::STAYS_MS;
 use sched::{ClaimRecord, ClaimRef};
 
 use super::Network;
-use crate::events::About;
+use crate::node::Cluster;
 use crate::node::cluster::AppKey;
-use crate::node::{Cluster, Error, Outbox};
-
-/// The file in the run directory that lists free addresses in allocation order.
-const FREE_NAME: &str = "addresses";
 
 /// A pod that has an address.
 pub(crate) struct AddressOwner<'a> {
@@ -120,44 +113,5 @@ impl Network {
                 .then_some((ip, AddressOwner { record, suspect, is_unreachable }))
         };
         claims.filter_map(owner).collect()
-    }
-
-    pub(crate) fn allocate_address(&mut self, cluster: &Cluster) -> Result<PodAddr, Error> {
-        let addresses = self.addresses.as_mut().ok_or(Error::NoPodSubnet)?;
-        addresses.allocate(cluster.clock.now_us()).map_err(|error| Error::PodAddress(error.into()))
-    }
-
-    /// Frees an address for reuse after a delay.
-    pub(crate) fn release_address(&mut self, addr: PodAddr, cluster: &Cluster) {
-        let now_us = cluster.clock.now_us();
-        let Some(addresses) = &mut self.addresses else { return };
-        if addresses.release(now_us, addr) {
-            let text: String = addresses.free().map(|ip| format!("{ip}\n")).collect();
-            // Without this file the next agent may reuse an address too early.
-            let _ = std::fs::write(cluster.config.run.join(FREE_NAME), text);
-        }
-    }
-
-    /// Marks the address of a surviving pod as taken.
-    pub(crate) fn restore_address(&mut self, claim: &str, pod: &PodCheckpoint, out: &mut Outbox) {
-        if self.addresses.as_mut().is_some_and(|addresses| !addresses.restore(pod.addr)) {
-            out.event(
-                About::within(&pod.record.namespace, format!("pod/{claim}")),
-                Event::PodAddressOutsideSubnet { address: pod.addr.ip4.to_string() },
-            );
-        }
-    }
-
-    /// Addresses of pods that ended before this agent started are reused last: other nodes may not
-    /// know yet that they ended.
-    pub(crate) fn restore_free_addresses(&mut self, cluster: &Cluster) {
-        let text = std::fs::read_to_string(cluster.config.run.join(FREE_NAME)).unwrap_or_default();
-        let free = text.lines().filter_map(|line| line.parse().ok());
-        let own = cluster.sched.claims().filter(|record| record.node == cluster.config.name);
-        let claimed = own.filter_map(|record| record.ip.parse().ok());
-        let before: Vec<Ipv4Addr> = free.chain(claimed).collect();
-        if let Some(addresses) = &mut self.addresses {
-            before.into_iter().for_each(|ip| addresses.give_last(ip));
-        }
     }
 }

@@ -136,6 +136,8 @@ impl LocalPods {
             .sched
             .claims()
             .filter(|record| record.node == *me && !self.pods.contains_key(&record.id))
+            // Nothing of such a pod was started. Its claim is dropped, and its slot filled again.
+            .filter(|record| !record.awaits_address || remains.contains(&record.id))
             .filter_map(|record| {
                 let reason = lost_reason(me, record.state, remains.contains(&record.id))?;
                 Some((record.id.clone(), record.clone(), reason))

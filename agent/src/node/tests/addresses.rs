@@ -72,6 +72,58 @@ fn the_address_of_an_ended_pod_is_not_given_again_by_the_next_agent() {
     }
 }
 
+/// Quarantines all free addresses as if pods of the app `other` had just had them.
+fn exhaust(rig: &mut Rig) -> Vec<Ipv4Addr> {
+    let addresses = rig.node.network.addresses.as_mut().unwrap();
+    let free = Vec::from_iter(addresses.free());
+    free.iter().for_each(|ip| addresses.quarantine(*ip, "default/other", u64::MAX / 2));
+    free
+}
+
+fn waits(rig: &Rig, app: &str) -> bool {
+    rig.why("default", app).is_some_and(|why| why.text.contains("waiting for a pod address"))
+}
+
+#[test]
+fn a_pod_waits_for_an_address_and_holds_up_no_other() {
+    let mut rig = Rig::new();
+    let free = exhaust(&mut rig);
+    for app in ["deleted", "web"] {
+        rig.run(&spec(app, "")).unwrap();
+        rig.until("it waits", |rig| waits(rig, app));
+    }
+    rig.put("s/default/deleted", None).unwrap();
+    rig.run(&spec("other", "")).unwrap();
+    rig.until("the former owner runs", |rig| rig.pods().iter().any(|pod| pod.ready));
+    assert!(waits(&rig, "web") && rig.machine.pods.len() == 1);
+
+    let soon_us = rig.cluster().clock.now_us() + 100_000;
+    let network = &mut rig.node.network;
+    network.addresses.as_mut().unwrap().quarantine(free[0], "default/other", soon_us);
+    network.address_queue.wake();
+    rig.until("both run", |rig| rig.pods().iter().filter(|pod| pod.ready).count() == 2);
+    assert_eq!((ip(&rig, "web"), rig.pods().len()), (free[0], 2));
+    assert!(!waits(&rig, "web") && rig.events_of("PodFailed").is_empty(), "{}", rig.events());
+}
+
+#[test]
+fn quarantine_and_waiting_outlast_the_agent() {
+    let mut rig = Rig::new();
+    rig.up(&spec("short", ""), 1);
+    let had = ip(&rig, "short");
+    exhaust(&mut rig);
+    rig.put("s/default/short", None).unwrap();
+    rig.until("it is gone", |rig| rig.pods().is_empty());
+    rig.run(&spec("web", "")).unwrap();
+    rig.until("it waits", |rig| waits(rig, "web"));
+    rig = rig.restart(|_| {});
+    rig.run(&spec("short", "")).unwrap();
+    rig.until("the former owner runs", |rig| rig.pods().iter().any(|pod| pod.ready));
+    rig.until("the other still waits", |rig| waits(rig, "web"));
+    assert_eq!(ip(&rig, "short"), had);
+    assert!(rig.events_of("PodFailed").is_empty(), "{}", rig.events());
+}
+
 /// Such a claim comes from a compromised node, or from one whose prefix was reassigned.
 #[test]
 fn a_node_cannot_claim_an_address_of_another() {
