@@ -170,6 +170,8 @@ tagged! {
         /// By replica set, when it last compared its copy with the other one.
         87 => compared_ms: BTreeMap<u64, u64>,
         88 => reach: Reach,
+        // This is the 64th field. New ones go into it, with the tags 90 to 95 and from 128 on.
+        extension 89 {}
     }
 }
 

@@ -4,6 +4,9 @@
 //! can share a map during a rolling upgrade. Tags are never reused; a field never changes its type.
 //! A field that narrows what the others say has a tag of [`CRITICAL`]: a build that does not know
 //! it refuses the whole record.
+//!
+//! A body has at most 64 fields. A record that needs more has an *extension*: one field whose value
+//! is again a body, and which older builds skip like any other.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::Error;
 
-/// Fields in one body.
+/// Fields in one body, or in its extension. Readers of every release refuse more.
 pub(crate) const FIELDS_MAX: usize = 64;
 /// Tags below this are found without a search.
 const SMALL_TAGS: usize = 128;
@@ -43,6 +46,13 @@ impl Writer {
     /// Appends what another build's record had beside the known fields.
     pub fn put_unknown(&mut self, UnknownFields(fields): &UnknownFields) {
         fields.iter().for_each(|(tag, bytes)| self.field(*tag, bytes));
+    }
+
+    /// Appends an extension, unless it is empty.
+    pub fn put_extension(&mut self, tag: u16, Self(body): &Self) {
+        if !body.is_empty() {
+            self.field(tag, body);
+        }
     }
 
     fn field(&mut self, tag: u16, bytes: &[u8]) {
@@ -108,6 +118,14 @@ impl<'a> Fields<'a> {
         }
     }
 
+    /// The fields of an extension; none if it is missing.
+    ///
+    /// # Errors
+    /// As [`parse`](Self::parse).
+    pub fn extension(&self, tag: u16) -> Result<Self, Error> {
+        Self::parse(self.what, self.find(tag).unwrap_or_default(), usize::MAX)
+    }
+
     fn find(&self, tag: u16) -> Option<&'a [u8]> {
         let place = match self.places.get(usize::from(tag)) {
             Some(place) => usize::from(*place).checked_sub(1),
@@ -127,6 +145,29 @@ impl<'a> Fields<'a> {
             false => Ok((*tag, bytes.to_vec())),
         });
         kept.collect::<Result<_, _>>().map(UnknownFields)
+    }
+}
+
+/// Checks a record's definition while it is compiled. `tags` includes that of its extension, and
+/// `inner` has those within that.
+///
+/// # Panics
+/// Released builds would refuse or misread the record.
+pub const fn check_tags(tags: &[u16], inner: &[u16], keeps_unknown: bool) {
+    assert!(
+        tags.len() <= FIELDS_MAX && inner.len() <= FIELDS_MAX,
+        "readers refuse a record with more than 64 fields: put new ones into its `extension`"
+    );
+    assert!(inner.is_empty() || !keeps_unknown, "an extension does not keep unknown fields");
+    let mut is_used = [false; 1 << u16::BITS];
+    let mut at = 0;
+    while at < tags.len() + inner.len() {
+        let tag = if at < tags.len() { tags[at] } else { inner[at - tags.len()] };
+        assert!(!is_used[tag as usize], "two fields of a record have the same tag");
+        let is_critical = *CRITICAL.start() <= tag && tag <= *CRITICAL.end();
+        assert!(at < tags.len() || !is_critical, "older builds skip an extension's critical field");
+        is_used[tag as usize] = true;
+        at += 1;
     }
 }
 
@@ -153,11 +194,15 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
 
 /// Defines a record: a struct whose fields carry tags, with `encode` and `decode`. With `_ =>
 /// unknown,` as its last line it keeps the fields of later builds: for records that are changed by
-/// others than their first writer.
+/// others than their first writer. Or it ends with `extension TAG { FIELDS }`; those are ordinary
+/// fields of the struct. A definition that [`check_tags`] refuses does not compile.
 #[macro_export]
 macro_rules! tagged {
     ($(#[$meta:meta])* pub struct $name:ident($what:literal, max $max:expr) {
         $($(#[$fmeta:meta])* $tag:literal => $field:ident: $ty:ty,)*
+        $(extension $extension:literal {
+            $($(#[$imeta:meta])* $itag:literal => $ifield:ident: $ity:ty,)*
+        })?
         $(_ => $unknown:ident,)?
     }) => {
         $(#[$meta])*
@@ -167,10 +212,17 @@ macro_rules! tagged {
         #[serde(default)]
         pub struct $name {
             $($(#[$fmeta])* pub $field: $ty,)*
+            $($($(#[$imeta])* pub $ifield: $ity,)*)?
             $(/// What a later build says beside these.
             #[serde(skip)]
             pub $unknown: $crate::tags::UnknownFields,)?
         }
+
+        const _: () = $crate::tags::check_tags(
+            &[$($tag,)* $($extension)?],
+            &[$($($itag),*)?],
+            !concat!($(stringify!($unknown))?).is_empty(),
+        );
 
         impl $name {
             /// The map body. Tags are permanent: see the source beside each field.
@@ -178,6 +230,11 @@ macro_rules! tagged {
             pub fn encode(&self) -> Vec<u8> {
                 let mut w = $crate::tags::Writer::default();
                 $( if self.$field != <$ty>::default() { w.put($tag, &self.$field); } )*
+                $(
+                    let inner = &mut $crate::tags::Writer::default();
+                    $( if self.$ifield != <$ity>::default() { inner.put($itag, &self.$ifield); } )*
+                    w.put_extension($extension, inner);
+                )?
                 $( w.put_unknown(&self.$unknown); )?
                 w.finish()
             }
@@ -189,8 +246,13 @@ macro_rules! tagged {
             /// reader may skip.
             pub fn decode(bytes: &[u8]) -> Result<Self, $crate::Error> {
                 let f = $crate::tags::Fields::parse($what, bytes, $max)?;
-                let _unknown = f.unknown(&[$($tag),*])?;
-                Ok(Self { $($field: f.get($tag)?,)* $($unknown: _unknown,)? })
+                let _unknown = f.unknown(&[$($tag,)* $($extension)?])?;
+                $( let _inner = f.extension($extension)?; )?
+                Ok(Self {
+                    $($field: f.get($tag)?,)*
+                    $($($ifield: _inner.get($itag)?,)*)?
+                    $($unknown: _unknown,)?
+                })
             }
         }
     };

@@ -1,6 +1,7 @@
 //! Tests of the scheduler's public API.
 
 mod corpus;
+mod extension;
 mod record;
 mod replay;
 mod scheduling_keys;
