@@ -214,7 +214,8 @@ fn start(
     let root = Cgroups::probe();
     let cgroups = root.as_ref().map(|root| delegated(root).unwrap_or_else(|| root.clone()));
     let mut conditions = Vec::from_iter(cgroup_condition(cgroups.as_ref()));
-    let invalid = config.unnamed().into_iter();
+    let invalid =
+        [config.unnamed(), config.clamped(), machine.file().clamped()].into_iter().flatten();
     conditions
         .extend(invalid.map(|error| Condition::InvalidNodeSetting { error: error.to_string() }));
     if let Some(old) = setup::host::old_kernel() {

@@ -57,3 +57,33 @@ pub(crate) fn apply(run: &Path, wanted: &BTreeMap<String, String>) -> io::Result
 fn write(name: &str, value: &[u8]) -> io::Result<()> {
     if fs::read(path(name))? == value { Ok(()) } else { fs::write(path(name), value) }
 }
+
+/// A message for each number that the kernel has changed, as it does with `vm.nr_hugepages` when
+/// memory is short.
+pub(crate) fn clamped(wanted: &BTreeMap<String, String>) -> Vec<String> {
+    let numbers = |text: &str| -> Option<Vec<i128>> {
+        text.split_whitespace().map(|word| word.parse().ok()).collect()
+    };
+    let message = |(name, value): (&String, &String)| {
+        let actual = fs::read_to_string(path(name)).ok()?;
+        // A write may set only the first of several numbers.
+        (!numbers(&actual)?.starts_with(&numbers(value)?))
+            .then(|| format!("sysctl.{name} = {value}, but the kernel has {}", actual.trim()))
+    };
+    wanted.iter().filter_map(message).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_that_the_kernel_does_not_have_is_named() {
+        let of = |name: &str, value: &str| clamped(&[(name.into(), value.into())].into());
+        // This one is a constant.
+        assert!(of("kernel.ngroups_max", " 65536").is_empty());
+        let expected = "sysctl.kernel.ngroups_max = 70000, but the kernel has 65536";
+        assert_eq!(of("kernel.ngroups_max", "70000"), [expected]);
+        assert!(of("kernel.ostype", "other").is_empty(), "the kernel may spell text differently");
+    }
+}

@@ -200,7 +200,7 @@ fn general_advice(reject: &Reject) -> &'static str {
         Reject::Cpu => "lower the containers' `cpu`, stop other apps, or add nodes",
         Reject::Memory => "lower the containers' `memory`, stop other apps, or add nodes",
         Reject::Pods => {
-            "stop other apps, add nodes, or run `quelea node set NODE capacity.pods=250`"
+            "stop other apps, or add nodes; a node's `capacity.pods` can be raised to 250 at most"
         }
         Reject::Skew(_) => "raise `max_skew` in `place.spread`, or make that spread `soft`",
         Reject::Avoided => {

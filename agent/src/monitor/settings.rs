@@ -63,7 +63,9 @@ impl SettingsTask {
         }
         // They come first, because they may reserve huge pages.
         self.sysctls.step(&self.shared).await?;
-        self.configure(self.file.clone().unwrap_or(inputs.file)).await?;
+        let file = self.file.clone().unwrap_or(inputs.file);
+        let clamped = Some([file.clamped(), self.sysctls.clamped.clone()].concat());
+        self.configure(file).await?;
 
         let error = self.invalid.clone().into_iter().chain(self.sysctls.errors());
         let error = error.reduce(|all, next| format!("{all}; {next}"));
@@ -79,7 +81,7 @@ impl SettingsTask {
         self.shared.core.command(SetConditions { reasons, conditions }).await?;
         let (pending, error) = (self.sysctls.is_pending(), error.unwrap_or_default());
         *self.shared.monitor.settings.lock().unwrap_or_else(PoisonError::into_inner) =
-            SettingsStatus { sources, pending, error, missing };
+            SettingsStatus { sources, pending, error, missing, clamped };
         Ok(next)
     }
 

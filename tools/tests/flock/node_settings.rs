@@ -40,6 +40,10 @@ fn settings_follow_labels_and_outlast_a_reboot() {
     assert_eq!(flock.line("node settings"), before);
 
     assert!(flock.say(&["node", "set", "all", "capacity.cpu=3"]).err.contains("takes precedence"));
+    for command in [&["node", "set", "n1", "capacity.pods=400"][..], &["node", "settings", "n1"]] {
+        assert!(flock.say(command).err.contains("capacity.pods = 400 counts as 250"));
+    }
+    flock.line("node set n1 capacity.pods-");
 
     std::thread::scope(|scope| {
         for (n, flock) in [&flock; 5].into_iter().enumerate() {

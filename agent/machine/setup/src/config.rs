@@ -20,6 +20,7 @@ use crate::units;
 use crate::unknown_keys;
 
 mod bgp;
+mod clamped;
 mod error;
 
 pub use bgp::Bgp;
@@ -156,6 +157,8 @@ pub struct NodeConfig {
     pub labels: BTreeMap<String, String>,
     /// The source of each label, for display.
     pub label_from: BTreeMap<String, String>,
+    /// The keys of the labels beyond the limit.
+    pub dropped_labels: Vec<String>,
     pub capacity: Capacity,
     pub ports: Ports,
     pub images: Images,
@@ -402,6 +405,7 @@ impl NodeFile {
         let own: Vec<(String, String)> = self.labels.clone().into_iter().collect();
         let mut labels = BTreeMap::new();
         let mut label_from = BTreeMap::new();
+        let mut dropped_labels = Vec::new();
         // The first source that sets a label wins. Beyond `LABELS_MAX`, later labels are dropped.
         for (from, source) in [
             ("node.toml", own.as_slice()),
@@ -413,6 +417,8 @@ impl NodeFile {
                 if !labels.contains_key(key) && labels.len() < LABELS_MAX {
                     labels.insert(key.clone(), value.clone());
                     label_from.insert(key.clone(), from.to_owned());
+                } else if !labels.contains_key(key) && !dropped_labels.contains(key) {
+                    dropped_labels.push(key.clone());
                 }
             }
         }
@@ -434,6 +440,7 @@ impl NodeFile {
             run: self.run.clone(),
             labels,
             label_from,
+            dropped_labels,
             capacity: self.capacity.clone(),
             ports: self.ports.clone(),
             images: self.images.clone(),

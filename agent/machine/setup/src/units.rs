@@ -7,7 +7,7 @@ use std::fmt;
 use sched::spec::units;
 use serde::de::{Deserializer, Error, Visitor};
 
-const HOUR_MS: u64 = 3_600_000;
+pub(crate) const HOUR_MS: u64 = 3_600_000;
 
 /// Deserialises any scalar as text.
 struct Text;

@@ -40,6 +40,8 @@ pub(super) struct Sysctls {
     phase: Phase,
     /// Why the kernel has refused one.
     refusal: Option<String>,
+    /// Messages about those that the kernel has accepted, and set to another value.
+    pub(super) clamped: Vec<String>,
 }
 
 fn for_network(all: &BTreeMap<String, String>) -> BTreeMap<String, String> {
@@ -72,6 +74,7 @@ impl Sysctls {
             values.append(&mut self.previous.clone());
         }
         self.refusal = sysctl::apply(&shared.machine.run, &values).err().map(|it| it.to_string());
+        self.clamped = sysctl::clamped(&values);
         Ok(())
     }
 

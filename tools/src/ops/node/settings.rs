@@ -38,13 +38,21 @@ fn decode(record: Option<&Record>) -> Result<NodeSettings> {
     Ok(body.map(NodeSettings::decode).transpose()?.unwrap_or_default())
 }
 
+fn note_problems(context: &Context, node: &str, status: &SettingsStatus) {
+    let clamped = status.clamped.iter().flatten();
+    for problem in status.missing.iter().chain(clamped).chain([&status.error]) {
+        if !problem.is_empty() {
+            context.note(format!("{node}: {problem}"));
+        }
+    }
+}
+
 /// All settings, or those that apply to a node in the order in which they do.
 pub async fn list(context: &Context, node: Option<&str>) -> Result<Vec<Row>> {
     let mut sources = Vec::new();
     if let Some(node) = node {
         let status: SettingsStatus = context.reach(node).await?.get(&routes::settings()).await?;
-        let problems = status.missing.iter().chain([&status.error]).filter(|it| !it.is_empty());
-        problems.for_each(|problem| context.note(format!("{node}: {problem}")));
+        note_problems(context, node, &status);
         sources.extend(status.sources.into_iter().map(|it| (it.target, it.values)));
     } else {
         for record in context.records(&Key::NodeSettings("").to_string()).await? {
@@ -201,7 +209,7 @@ impl Change<'_> {
     }
 
     fn is_applied(&self, node: &str, status: &SettingsStatus) -> Result<bool> {
-        let (SettingsStatus { sources, pending, error, missing }, wanted) = (status, &self.source);
+        let (SettingsStatus { sources, pending, error, .. }, wanted) = (status, &self.source);
         let mut later = sources.iter().skip_while(|it| it.target != wanted.target);
         let own = later.next();
         if *pending || !own.map_or(wanted.values.is_empty(), |it| it.rev >= wanted.rev) {
@@ -216,9 +224,7 @@ impl Change<'_> {
             }
         }
         ensure!(!self.has_caused(node, error), "node {node}: {error}");
-        for problem in missing.iter().chain([error]).filter(|it| !it.is_empty()) {
-            self.context.note(format!("{node}: {problem}"));
-        }
+        note_problems(self.context, node, status);
         Ok(true)
     }
 }

@@ -285,6 +285,8 @@ pub struct SettingsStatus {
     pub error: String,
     /// Grants that this machine lacks, as messages.
     pub missing: Vec<String>,
+    /// Settings of which another value is in effect, as messages. Older builds send none.
+    pub clamped: Option<Vec<String>>,
 }
 
 /// The node settings of one target.
