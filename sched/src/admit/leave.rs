@@ -38,8 +38,9 @@ const LATE_US: u64 = 60_000_000;
 const SPREAD_US: u64 = 30_000_000;
 /// It is also recomputed this long after several nodes rejoined, when their claims have arrived.
 const HEALED_US: u64 = 2_000_000;
-/// Slots in one promise: it travels in one datagram.
-const SLOTS_MAX: usize = 200;
+/// Slots in one promise. It has to name all 250 pods of a full node, or none of them may stop, and
+/// to fit one datagram with four bytes for each.
+const SLOTS_MAX: usize = 256;
 
 /// The state of a pod that waits for promises.
 #[derive(Debug)]

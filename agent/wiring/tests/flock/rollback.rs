@@ -48,6 +48,41 @@ fn the_grace_of_a_readiness_probe_extends_the_time_to_become_ready() {
 }
 
 #[test]
+fn an_app_that_fills_a_node_is_updated() {
+    let mut f = Flock::new(1, 1);
+    let record = &mut f.nodes.get_mut("n0").unwrap().record;
+    (record.pods, record.cpu_milli, record.memory_bytes) = (250, 1 << 20, 1 << 40);
+    let record = record.clone();
+    f.step("n0", Input::SelfRecord(record));
+    for image in ["old:1", "new:1"] {
+        f.update(&next(250, image, "watch = '1s'"));
+        f.run(15 * S);
+        assert_eq!(images(&f), vec![image; 250]);
+    }
+}
+
+#[test]
+fn a_wait_for_an_address_does_not_count_against_an_update() {
+    let mut f = settled(1);
+    f.never_ready.push("slow:1".into());
+    f.update(&next(1, "slow:1", "ready_within = '20s'"));
+    f.run(S);
+    let pods = f.nodes.values().flat_map(|node| node.pods.values());
+    let new = pods.filter(|pod| pod.spec.containers[0].image == "slow:1");
+    let new = new.map(|pod| pod.record.clone()).next().unwrap();
+    let is_undone = |f: &Flock| f.nodes["n0"].sched.status("default", APP).unwrap().undone;
+    f.observe(&new.node, &new.id, sched::PodObservation::AwaitsAddress);
+    f.run(60 * S);
+    assert!(!is_undone(&f));
+    assert!(f.why(APP).to_string().contains("waiting for a pod address"), "{}", f.why(APP));
+    f.observe(&new.node, &new.id, sched::PodObservation::Starting { ip: "100.64.0.9".into() });
+    f.run(15 * S);
+    assert!(!is_undone(&f) && !f.why(APP).to_string().contains("pod address"));
+    f.run(25 * S);
+    assert!(is_undone(&f), "the pod has had its time");
+}
+
+#[test]
 fn an_update_that_never_gets_ready_is_undone_and_something_always_serves() {
     for (replicas, dies, lowest_min) in [(1, false, 1), (2, true, 1), (8, true, 6)] {
         let mut f = settled(replicas);
