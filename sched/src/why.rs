@@ -311,7 +311,12 @@ impl Sched {
                     list.push(SlotWhy { state, node: r.node.clone(), ..answer });
                 }
                 Some(r) if self.view.is_ready(r) && r.template == app.template => {}
-
+                Some(r) if r.awaits_address => {
+                    let (node, state) = (r.node.clone(), "is waiting for a pod address".to_owned());
+                    let fix =
+                        "wait a minute: the free ones are in quarantine after other apps' pods";
+                    list.push(SlotWhy { slot, state, node, fix: fix.into(), ..SlotWhy::default() });
+                }
                 Some(r) if r.holds() => {
                     let old = r.template != app.template;
                     let state =

@@ -12,7 +12,7 @@ const RETRY_MS: u64 = 500;
 const STEP_DELAY_US: u64 = 10_000_000;
 /// Bytes of a reason kept in a record.
 const REASON_MAX: usize = 1_000;
-/// It is a note, so that nodes of earlier releases show it too.
+/// It is a note, so that `ps` and nodes of earlier releases show it too.
 const AWAITS_ADDRESS_TEXT: &str = "waiting for a pod address: the node's free ones belonged to \
     other apps, and become usable a minute after their pods have ended";
 
