@@ -170,6 +170,8 @@ tagged! {
         /// By replica set, when it last compared its copy with the other one.
         87 => compared_ms: BTreeMap<u64, u64>,
         88 => reach: Reach,
+        // This is the 64th field. New ones go into it, with the tags 90 to 95 and from 128 on.
+        extension 89 {}
     }
 }
 
@@ -289,6 +291,10 @@ tagged! {
         38 => interrupted: bool,
         /// It was provisional and has outlasted that, so the pod that it replaces gives way.
         39 => replacement: bool,
+        /// Its node has no address for it yet.
+        40 => awaits_address: bool,
+        /// The seconds from its admission to the end of that wait; 0 if it has not waited.
+        41 => address_wait_s: u32,
     }
 }
 

@@ -200,7 +200,7 @@ fn general_advice(reject: &Reject) -> &'static str {
         Reject::Cpu => "lower the containers' `cpu`, stop other apps, or add nodes",
         Reject::Memory => "lower the containers' `memory`, stop other apps, or add nodes",
         Reject::Pods => {
-            "stop other apps, add nodes, or run `quelea node set NODE capacity.pods=250`"
+            "stop other apps, or add nodes; a node's `capacity.pods` can be raised to 250 at most"
         }
         Reject::Skew(_) => "raise `max_skew` in `place.spread`, or make that spread `soft`",
         Reject::Avoided => {
@@ -311,7 +311,12 @@ impl Sched {
                     list.push(SlotWhy { state, node: r.node.clone(), ..answer });
                 }
                 Some(r) if self.view.is_ready(r) && r.template == app.template => {}
-
+                Some(r) if r.awaits_address => {
+                    let (node, state) = (r.node.clone(), "is waiting for a pod address".to_owned());
+                    let fix =
+                        "wait a minute: the free ones are in quarantine after other apps' pods";
+                    list.push(SlotWhy { slot, state, node, fix: fix.into(), ..SlotWhy::default() });
+                }
                 Some(r) if r.holds() => {
                     let old = r.template != app.template;
                     let state =
