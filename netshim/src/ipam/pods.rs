@@ -2,7 +2,7 @@
 //!
 //! Other nodes map an address to an app, for network policy and for services, and learn late that a
 //! pod has ended. So a released address is quarantined, and no other app gets it meanwhile. Its own
-//! app may: a stale mapping then still names the right app, as when a container restarts in its pod.
+//! app may: a stale mapping still names the right app, as when a container restarts in its pod.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, Ipv6Addr};

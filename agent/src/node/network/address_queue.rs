@@ -59,7 +59,7 @@ impl AddressQueue {
         self.check_at_us
     }
 
-    /// Takes out the first pod that can have an address now. `available_at_us` says when an app can.
+    /// Removes the first pod that can have an address now. `available_at_us` says when an app can.
     pub(super) fn pop(
         &mut self,
         now_us: u64,
