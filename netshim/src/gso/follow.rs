@@ -44,10 +44,12 @@ impl OriginalHeaders {
         Some(self)
     }
 
-    /// Without a branch, so that it is a few vector instructions.
+    /// By words and without a branch. The compiler does not vectorise a loop over bytes here.
     fn is_like(&self, bytes: &[u8; SEEN_BYTES]) -> bool {
-        let pairs = self.bytes.iter().zip(bytes).zip(&self.mask);
-        pairs.fold(0, |differs, ((a, b), mask)| differs | (a ^ b) & mask) == 0
+        let [own, other, mask] = [&self.bytes, bytes, &self.mask].map(|it| it.as_chunks::<8>().0);
+        let word = |bytes: &[u8; 8]| u64::from_ne_bytes(*bytes);
+        let pairs = own.iter().zip(other).zip(mask);
+        pairs.fold(0, |differs, ((a, b), mask)| differs | (word(a) ^ word(b)) & word(mask)) == 0
     }
 }
 
