@@ -26,6 +26,7 @@ use crate::session::{Identity, Sessions};
 pub use crate::session::{Nat, PathSignal};
 use crate::{Error, conntrack, podnet, sys};
 
+mod contention;
 mod descriptors;
 mod engine;
 mod fair_queue;

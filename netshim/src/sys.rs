@@ -244,6 +244,26 @@ pub(crate) fn monotonic_s() -> u32 {
     u32::try_from(time.tv_sec).unwrap_or(0)
 }
 
+/// Lets other threads have this CPU, if it is their turn. Since Linux 6.12 a thread can ask for a
+/// short time slice, and a yield then gives up no more than that (sched_setattr(2)).
+pub(crate) fn yield_after(slice_ns: u64) {
+    let set_slice = |slice_ns| {
+        // SAFETY: sched_attr is plain C data; all zeroes is a valid value.
+        let mut attributes: libc::sched_attr = unsafe { mem::zeroed() };
+        let size = mem::size_of_val(&attributes) as u32;
+        // SAFETY: the kernel writes, and then reads, at most `size` bytes of a local.
+        unsafe {
+            if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) == 0 {
+                attributes.sched_runtime = slice_ns;
+                libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+            }
+        }
+    };
+    set_slice(slice_ns);
+    std::thread::yield_now();
+    set_slice(0);
+}
+
 /// The machine's memory.
 pub(crate) fn memory_bytes() -> u64 {
     // SAFETY: integers only.

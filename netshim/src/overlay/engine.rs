@@ -184,14 +184,14 @@ impl<R: Rng> Engine<R> {
     }
 
     pub(super) fn set_rules(&mut self, rules: Rules, ports: &mut impl Ports) {
-        self.services.forget_parties(self.policy.set(rules));
+        self.services.forget_parties(self.now_us, self.policy.set(rules));
         self.maintain_connections(self.now_us, ports);
     }
 
     /// Forgets a pod and its connections, and returns its number.
     pub(super) fn remove_pod(&mut self, addr: IpAddr, ports: &mut impl Ports) -> Option<PodId> {
         let id = self.path.pods.find(addr)?;
-        self.services.forget_pod(self.path.pods.get(id)?.ip4);
+        self.services.forget_pod(self.now_us, self.path.pods.get(id)?.ip4);
         self.path.pods.remove(addr);
         self.query_buckets.remove(&End::Pod(id));
         self.maintain_connections(self.now_us, ports);

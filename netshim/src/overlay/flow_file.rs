@@ -35,8 +35,10 @@ impl FlowFile {
         let is_rewrite = connections.is_rewritten();
         let Some(len) = connections.changes(|at, bytes| self.write(at, bytes)) else { return };
         // Records beyond the table's end are zeros, except for those of an earlier agent.
-        let keep = if is_rewrite { len } else { self.len.saturating_sub(STEP_BYTES_MAX) };
-        if (is_rewrite || keep >= len + STEP_BYTES_MAX) && keep < self.len {
+        let spare = 2 * len.max(PAGE_BYTES);
+        let keep =
+            if is_rewrite { len } else { self.len.saturating_sub(STEP_BYTES_MAX).max(spare) };
+        if keep < self.len && (is_rewrite || self.len > 2 * spare) {
             self.len = keep;
             let _ = self.file.set_len(keep as u64);
         }

@@ -30,6 +30,8 @@ const GATEWAY: Token = Token(4);
 /// Pod tokens are this plus the pod's number.
 const PODS: usize = 256;
 const EVENTS_MAX: usize = 256;
+/// How long the thread works on a backlog before it lets others have its CPU.
+const SLICE_US: u64 = 250;
 
 pub(super) struct DataThread {
     poll: Poll,
@@ -64,8 +66,18 @@ impl DataThread {
     /// Runs until told to stop or until the commands' sender is gone.
     pub(super) fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_MAX);
+        let mut busy_since_us = None;
         loop {
-            let timeout = self.timeout();
+            let now_us = self.now_us();
+            let timeout = self.timeout(now_us);
+            if timeout != Some(Duration::ZERO) || !self.turns.is_contended(now_us) {
+                busy_since_us = None;
+            } else if now_us >= *busy_since_us.get_or_insert(now_us) + SLICE_US {
+                // A pod that this thread has woken often waits for this very CPU, and would until
+                // the scheduler's next tick.
+                sys::yield_after(SLICE_US * 1_000);
+                busy_since_us = Some(self.now_us());
+            }
             match self.poll.poll(&mut events, timeout) {
                 Ok(()) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -131,10 +143,10 @@ impl DataThread {
         }
     }
 
-    fn timeout(&self) -> Option<Duration> {
+    fn timeout(&self, now_us: u64) -> Option<Duration> {
         let deadlines = [self.turns.next_deadline(), self.engine.next_deadline()];
         let deadline = deadlines.into_iter().flatten().min()?;
-        Some(Duration::from_micros(deadline.saturating_sub(self.now_us())))
+        Some(Duration::from_micros(deadline.saturating_sub(now_us)))
     }
 
     fn now_us(&self) -> u64 {

@@ -11,16 +11,19 @@ use std::net::SocketAddr;
 use limits::Limit;
 use rand::Rng;
 
+use super::contention::Contention;
 use super::engine::{Engine, Ports, Run};
 use super::fair_queue::{FairQueue, Tenant};
 use crate::counters::DropReason;
 use crate::forwarding::End;
 use crate::keys::PublicKey;
 use crate::session::PeerId;
-use crate::wire::{DATA_HEADER_LEN, META_LEN, TAG_LEN, VNET_HDR_LEN};
+use crate::wire::{DATA_HEADER_LEN, Inner, META_LEN, PROTOCOL_TCP, TAG_LEN, VNET_HDR_LEN};
 
 /// The time that a tenant gets in one turn, about that of three large packets.
 const QUANTUM_NS: u32 = 100_000;
+/// Without contention, turns are this many times as long.
+const UNCONTENDED_FACTOR: u64 = 16;
 /// The time that a shared input gets in one round.
 const INTAKE_NS: u64 = 200_000;
 /// What arrives for a pod is charged this many times its cost. The pod's own turns then suffice for
@@ -108,6 +111,7 @@ pub(super) struct Turns {
     /// When a spare buffer was last needed.
     spare_used_us: u64,
     runs: Vec<Run>,
+    contention: Contention,
 }
 
 impl Turns {
@@ -119,6 +123,7 @@ impl Turns {
             spare: Vec::new(),
             spare_used_us: 0,
             runs: Vec::new(),
+            contention: Contention::default(),
         }
     }
 
@@ -139,6 +144,16 @@ impl Turns {
         }
     }
 
+    pub(super) fn is_contended(&self, now_us: u64) -> bool {
+        self.contention.is_contended(now_us)
+    }
+
+    /// What the time from `start_ns` to `now_ns` counts for.
+    fn cost(&self, start_ns: u64, now_ns: u64) -> u64 {
+        let spent_ns = now_ns - start_ns;
+        if self.is_contended(now_ns / 1_000) { spent_ns } else { spent_ns / UNCONTENDED_FACTOR }
+    }
+
     /// Works for a few quanta at most. The caller then looks for inputs that have got ready.
     pub(super) fn round<R: Rng>(&mut self, engine: &mut Engine<R>, io: &mut (impl Ports + Inputs)) {
         let mut now_ns = io.now_ns();
@@ -148,19 +163,20 @@ impl Turns {
                 self.shared.push_back(input);
             }
         }
-        let end_ns = now_ns + u64::from(QUANTUM_NS);
-        while let Some((tenant, credit_ns, _)) = self.queue.next_turn().filter(|_| now_ns < end_ns)
+        let round_ns = now_ns;
+        while self.cost(round_ns, now_ns) < QUANTUM_NS.into()
+            && let Some((tenant, credit_ns, _)) = self.queue.next_turn()
         {
             let weight = if matches!(tenant, Tenant::Tun(_)) { 1 } else { ARRIVAL_WEIGHT };
             let (start_ns, mut is_empty) = (now_ns, false);
-            while !is_empty && (now_ns - start_ns) * weight < credit_ns {
+            while !is_empty && self.cost(start_ns, now_ns) * weight < credit_ns {
                 is_empty = !self.serve(tenant, now_ns / 1_000, engine, io);
                 now_ns = if is_empty { now_ns } else { io.now_ns() };
             }
             if engine.flush(io) {
                 now_ns = io.now_ns();
             }
-            self.queue.charge(tenant, (now_ns - start_ns) * weight);
+            self.queue.charge(tenant, self.cost(start_ns, now_ns) * weight);
             if is_empty {
                 self.queue.rest(false);
             }
@@ -183,6 +199,7 @@ impl Turns {
         if let Tenant::Tun(end) = tenant {
             let read = io.read(Input::Tun(end), &mut self.buffer);
             let Some((len, Origin::Tun { from, has_header })) = read else { return false };
+            self.contention.note(now_us, tenant);
             let bytes = self.buffer.get_mut(..len).unwrap_or_default();
             route(engine, now_us, (tenant, Sender::Tun { from, has_header }), bytes, io);
             return true;
@@ -206,8 +223,8 @@ impl Turns {
         engine: &mut Engine<R>,
         io: &mut (impl Ports + Inputs),
     ) -> bool {
-        let end_ns = *now_ns + INTAKE_NS;
-        while *now_ns < end_ns {
+        let start_ns = *now_ns;
+        while self.cost(start_ns, *now_ns) < INTAKE_NS {
             let Some((len, origin)) = io.read(input, &mut self.buffer) else { return true };
             let bytes = self.buffer.get_mut(..len).unwrap_or_default();
             match origin {
@@ -248,11 +265,18 @@ impl Turns {
     ) {
         let (len, now_us) = (range.len(), *now_ns / 1_000);
         let keeps_buffer = is_all && range.start == 0 && len > COPY_BYTES_MAX;
+        self.contention.note(now_us, tenant);
+        let inner =
+            Inner::parse(sender.first_packet(self.buffer.get(range.clone()).unwrap_or_default()).1);
+        let ports = inner.filter(|it| it.protocol == PROTOCOL_TCP).and_then(|it| it.ports);
+        let is_alone = self.contention.is_lone_stream(now_us, ports, len > COPY_BYTES_MAX);
+        // What has been queued before goes first.
+        while is_alone && self.queue.bytes() > 0 && self.serve(tenant, now_us, engine, io) {}
         let bytes = self.buffer.get_mut(range).unwrap_or_default();
-        if self.queue.wake(tenant) {
+        if self.queue.wake(tenant) || is_alone {
             route(engine, now_us, (tenant, sender), bytes, io);
             let start_ns = std::mem::replace(now_ns, io.now_ns());
-            return self.queue.charge(tenant, (*now_ns - start_ns) * ARRIVAL_WEIGHT);
+            return self.queue.charge(tenant, self.cost(start_ns, *now_ns) * ARRIVAL_WEIGHT);
         }
         let unproven = engine.unproven_lane(now_us, lane, sender.first_packet(bytes));
         let until_us = unproven.map_or(u64::MAX, |_| now_us + UNPROVEN_WAIT_US);

@@ -1,7 +1,7 @@
 //! Removes the connections of pods that are gone. A pass over the table goes in slices, between
 //! which packets are served.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 
 use super::{Reset, Services};
@@ -23,10 +23,10 @@ pub(super) struct Cleanup {
     left: u32,
     /// Backends that are in no service any more.
     orphans: HashSet<Ipv4Addr>,
-    /// Pods that have ended on this node.
-    local_pods: HashSet<Ipv4Addr>,
-    /// Pods that the policy no longer knows.
-    parties: HashSet<Ipv4Addr>,
+    /// Pods that have ended on this node, and those that the policy no longer knows, each with the
+    /// time. Later connections are those of the next pod with the address.
+    local_pods: HashMap<Ipv4Addr, u64>,
+    parties: HashMap<Ipv4Addr, u64>,
 }
 
 impl Services {
@@ -47,16 +47,16 @@ impl Services {
     }
 
     /// Forgets a local pod's connections, so that the next pod with its address has a whole share.
-    pub(crate) fn forget_pod(&mut self, pod: Ipv4Addr) {
-        self.cleanup.local_pods.insert(pod);
+    pub(crate) fn forget_pod(&mut self, now_us: u64, pod: Ipv4Addr) {
+        self.cleanup.local_pods.insert(pod, now_us);
         self.cleanup.left = self.connections.len();
     }
 
     /// Stops admitting replies from and to these pods, so that the next ones with their addresses
     /// inherit no rights.
-    pub(crate) fn forget_parties(&mut self, pods: Vec<Ipv4Addr>) {
+    pub(crate) fn forget_parties(&mut self, now_us: u64, pods: Vec<Ipv4Addr>) {
         if self.connections.has_direct() && !pods.is_empty() {
-            self.cleanup.parties.extend(pods);
+            self.cleanup.parties.extend(pods.into_iter().map(|pod| (pod, now_us)));
             self.cleanup.left = self.connections.len();
         }
     }
@@ -88,11 +88,16 @@ impl Services {
     fn is_gone(&mut self, now_us: u64, flow: &Flow, resets: &mut Vec<Reset>) -> bool {
         let Cleanup { backends, orphans, local_pods, parties, .. } = &mut self.cleanup;
         let (client, backend) = (flow.client.0, flow.backend.0);
-        let has_end = |pods: &HashSet<Ipv4Addr>| pods.contains(&client) || pods.contains(&backend);
+        let has_ended = |pods: &HashMap<Ipv4Addr, u64>, pod| {
+            let since_us =
+                |ended_us: &u64| (now_us / 1_000).saturating_sub(ended_us / 1_000) * 1_000;
+            pods.get(pod).is_some_and(|ended_us| flow.age_us(now_us) >= since_us(ended_us))
+        };
+        let has_end = |pods| has_ended(pods, &client) || has_ended(pods, &backend);
         let (end, front) = match flow.kind {
             Kind::Direct { .. } => return has_end(local_pods) || has_end(parties),
             Kind::Replica { .. } => return has_end(local_pods),
-            Kind::Client { .. } if local_pods.contains(&client) => return true,
+            Kind::Client { .. } if has_ended(local_pods, &client) => return true,
             Kind::Client { .. } if !orphans.contains(&backend) => return false,
             Kind::Client { end, front } => (end, front),
         };

@@ -466,3 +466,19 @@ fn a_large_table_is_cleaned_in_slices_and_only_when_a_backend_has_gone() {
     assert!(slices.iter().all(|resets| *resets < 130), "{slices:?}");
     assert_eq!((slices.iter().sum::<usize>(), rig.0.connections.len()), (1_000, 1_000));
 }
+
+#[test]
+fn the_next_pod_with_an_address_keeps_what_it_opens_during_the_cleanup() {
+    let mut rig = Rig::new([2]);
+    (0..2_000).for_each(|port| _ = rig.opens(0, port));
+    rig.0.forget_pod(S, client(0).0);
+    rig.0.clean_up(S);
+    rig.opens(S + 5_000, 3_000);
+    // Another pod ends, and the pass starts again.
+    rig.0.forget_pod(S + 9_000, replica(0));
+    while rig.0.needs_cleanup() {
+        rig.0.clean_up(S + 9_000);
+    }
+    assert_eq!(rig.0.connections.len(), 1);
+    rig.answers(2 * S, 3_000, replica(2), SYN | ACK);
+}

@@ -1,7 +1,8 @@
-//! A client fills a limit of a real node: its neighbours are served, and operators are told.
+//! A client or a pod fills a limit of a real node: its neighbours are served, and operators are told.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
+use std::time::Duration;
 
 use pebble::in_netns;
 
@@ -17,7 +18,7 @@ const ANN: &str = "YW5uOmd1ZXNz";
 /// Sends a login to the ingress of n1.
 fn log_in(host: &str, credentials: &str) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect("10.77.0.1:80")?;
-    stream.set_read_timeout(Some(std::time::Duration::from_secs(60)))?;
+    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
     let head =
         format!("GET / HTTP/1.1\r\nHost: {host}\r\nAuthorization: Basic {credentials}\r\n\r\n");
     stream.write_all(head.as_bytes()).map(|()| stream)
@@ -72,4 +73,33 @@ fn a_flood_of_logins_is_named_by_every_node_and_hurts_no_other_app() {
     drop(flood);
     eventually("the queue is empty", || metric(&flock, "used") == Some(0));
     assert_eq!(status(&flock, "shop.test", ANN).as_deref(), Some("401"), "it is checked again");
+}
+
+#[test]
+fn a_pod_that_fills_the_uplink_is_named_and_its_neighbour_still_gets_through() {
+    let flock = Flock::up("uplink", 2);
+    let pids =
+        [("busy", 1), ("quiet", 1), ("far", 2)].map(|(app, node)| flock.run_on(app, node, ""));
+    let bind = |pid: &String| testkit::link::in_netns(pid, || UdpSocket::bind("0.0.0.0:7000"));
+    let [busy, quiet, far] = pids.each_ref().map(|pid| bind(pid).unwrap().unwrap());
+    let address = flock.address_of("far");
+    far.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    let arrives = || quiet.send_to(b"?", (address, 7000)).and_then(|_| far.recv(&mut [0])).is_ok();
+    eventually("the pods talk", arrives);
+    let shape = "tc qdisc add dev eth0 root tbf rate 4mbit burst 80k limit 8m";
+    flock.sh_in("n1", shape).unwrap();
+
+    // Each burst is what the link carries in a second, so a queue in the kernel would grow.
+    let flood = || (0..400).for_each(|_| drop(busy.send_to(&[0; 1_300], (address, 7001))));
+    let text = "n1: pod default/busy.0 has reached the limit send_queue";
+    eventually("n2 names the pod", || {
+        flood();
+        flock.line("--node n2 why busy").contains(text)
+    });
+    far.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    for _ in 0..5 {
+        flood();
+        assert!(arrives());
+    }
+    assert!(!flock.line("--node n2 why quiet").contains("limit"));
 }

@@ -151,6 +151,10 @@ impl<R: Rng> Engine<R> {
                     continue;
                 }
             };
+            if matches!(meta.part, Part::Probe | Part::Answer | Part::Message) {
+                self.control(now_us, peer, meta, datagram, ports);
+                continue;
+            }
             let range = at..at + datagram.len();
             let last = runs.last_mut().filter(|run| run.peer == peer && run.range.end == at);
             let is_segment = matches!(meta.part, Part::Tcp | Part::Udp);
@@ -159,6 +163,7 @@ impl<R: Rng> Engine<R> {
                 _ if is_segment || meta.part == Part::Whole => {
                     self.classify(datagram.get(inner).unwrap_or_default())
                 }
+                // Only the first piece of a packet has its addresses.
                 _ => self.classify(&[]),
             };
             next_segment = is_segment.then(|| Meta { index: meta.index.wrapping_add(1), ..meta });

@@ -71,7 +71,8 @@ impl<R: Rng> Engine<R> {
         let routes = &self.path.routes;
         let is_pod = matches!(from, End::Pod(_));
         let to_machine = is_pod && routes.is_machine(inner.destination);
-        let asks = to_machine || self.is_service(inner.destination);
+        let to_service = self.is_service(inner.destination);
+        let asks = to_machine || to_service;
         // Replies from the external backends of a service arrive through the host.
         let answers = (is_pod || from == End::Host) && self.services.in_use();
         // An invalid source is reported by the routing step.
@@ -84,9 +85,9 @@ impl<R: Rng> Engine<R> {
                 let is_wanted = end != End::Host || !reset::answers_keepalive(inner, packet);
                 return is_wanted.then_some(Route { to: Some(end), sent });
             }
-            let back =
-                if is_pod { self.services.external_reply(now_us, inner, packet) } else { None };
-            if let Some((gateway, client)) = back
+            if is_pod
+                && !to_service
+                && let Some((gateway, client)) = self.services.external_reply(now_us, inner, packet)
                 && let Some(peer) = self.path.routes.peer_of(gateway.into())
             {
                 readdress(packet, inner, Side::Destination, client, open);

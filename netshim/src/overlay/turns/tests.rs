@@ -163,6 +163,14 @@ impl Node {
         first
     }
 
+    /// Three pods send a packet each.
+    fn contend(&mut self) {
+        for host in 2..5 {
+            self.offer(tun(host), &packet(PROTOCOL_UDP, pod(1, host), (pod(1, 5), 9), 60));
+        }
+        self.run(MS, &[]);
+    }
+
     fn refusals(&self, limit: Limit) -> Option<Owner> {
         self.pair.engines[0].counters.limit(limit).owner()
     }
@@ -188,7 +196,9 @@ fn a_quiet_pod_goes_first_on_each_path() {
             let quiet = (input, packet(PROTOCOL_UDP, source, (pod(1, 3), QUIET_PORT), 60), 2 * MS);
             let busy =
                 (*busy_input, packet(PROTOCOL_UDP, *busy_source, (pod(1, 5), 9), len), 5_000);
-            let sent = node.run(30 * MS, &[quiet, busy]);
+            // Each end of a conversation is a tenant.
+            let reply = (tun(3), packet(PROTOCOL_UDP, pod(1, 3), (pod(1, 2), 9), 60), 2 * MS);
+            let sent = node.run(30 * MS, &[quiet, reply, busy]);
             let delay_ns = longest_delay_ns(&sent, &node.kernel.quiet, 1);
             assert!(delay_ns < MS / 2, "{delay_ns} ns from {input:?} beside {busy_input:?}");
         }
@@ -201,7 +211,7 @@ fn busy_pods_get_equal_time_whatever_their_packets_cost() {
     let flood = |from, to, len| {
         (tun(from), packet(PROTOCOL_UDP, pod(1, from), (pod(1, to), 9), len), 5_000)
     };
-    node.run(50 * MS, &[flood(2, 3, 60), flood(4, 5, 1_400)]);
+    node.run(200 * MS, &[flood(2, 3, 60), flood(4, 5, 1_400)]);
     let [small, large] = [3, 5].map(|host| node.kernel.spent_ns[&pod(1, host)] as f64);
     assert!((0.85..1.15).contains(&(small / large)), "{small} and {large}");
 }
@@ -227,6 +237,7 @@ fn a_real_client_gets_through_a_flood_with_forged_sources_at_its_second_try() {
                 node.run(100_000, &[]);
             }
         };
+        node.contend();
         flood(&mut node, 200);
         for _ in 0..2 {
             assert!(node.kernel.quiet.is_empty(), "the flood is four times what the node carries");
@@ -239,6 +250,26 @@ fn a_real_client_gets_through_a_flood_with_forged_sources_at_its_second_try() {
         node.run(200 * MS, &[]);
         assert_eq!((node.turns.queue.bytes(), node.turns.next_deadline()), (0, None));
     }
+}
+
+#[test]
+fn a_lone_stream_is_not_queued_until_a_neighbour_appears() {
+    let (mut node, host) = (Node::new(), Input::Tun(End::Host));
+    let mut large = packet(PROTOCOL_TCP, OUTSIDE, (pod(1, 5), 80), 40_000);
+    // It may be fragmented, so it passes although it has no offload header.
+    large[6] = 0;
+    let is_queued = |node: &mut Node| {
+        (0..100).for_each(|_| node.offer(host, &large));
+        node.turns.spare.clear();
+        node.run(20 * MS, &[]);
+        // Only a packet that has waited leaves a buffer.
+        !node.turns.spare.is_empty()
+    };
+    assert!(matches!([(); 3].map(|()| is_queued(&mut node)), [true, _, false]));
+    node.contend();
+    assert!(is_queued(&mut node));
+    node.kernel.now_ns += 6_000 * MS;
+    assert!(!is_queued(&mut node));
 }
 
 /// A quiet pod and a busy one send to the peer, and the busy one also to a local pod.
@@ -255,6 +286,7 @@ fn a_full_link_holds_back_only_the_pod_that_fills_it() {
     let mut node = Node::new();
     // 100 Mbit/s, which is half of what is offered.
     node.kernel.link_ns_per_byte = 80;
+    node.contend();
     let sent = node.run(400 * MS, &uplink_traffic());
     assert!(longest_delay_ns(&sent, &node.kernel.quiet, 1) < MS / 2, "its local packets");
     assert!(longest_delay_ns(&sent, &node.kernel.crossed, 1) < 15 * MS, "the other pod's");
