@@ -202,6 +202,11 @@ impl Report {
         Report { figures: Vec::new(), json, only: options.only.clone(), others: Vec::new() }
     }
 
+    /// Whether a figure with this prefix can be selected.
+    pub(crate) fn wants(&self, prefix: &str) -> bool {
+        self.only.as_deref().is_none_or(|only| meant(only, prefix))
+    }
+
     /// Adds a figure; in JSON mode it is printed at once.
     pub(crate) fn add(&mut self, figure: Figure) -> Result<()> {
         if self.only.as_ref().is_some_and(|only| !figure.metric.starts_with(only.as_str())) {

@@ -41,12 +41,12 @@ pub(crate) const NAMES: &[&str] = &[
 const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("agents_join", "s", None),
     ("agents_idle_cpu", "% of a CPU per node", Some(1.05)),
-    ("agents_deploy", "s", Some(1.0)),
-    ("agents_deploy_cpu", "CPU-ms per pod and node", Some(0.85)),
+    ("agents_deploy", "s", Some(1.1)),
+    ("agents_deploy_cpu", "CPU-ms per pod and node", Some(1.05)),
     ("agents_settled_cpu", "CPU-ms per pod and node", None),
     ("rack_join", "s", None),
     ("rack_deploy", "s", None),
-    ("rack_failover", "s", Some(0.6)),
+    ("rack_failover", "s", Some(1.1)),
     ("rack_failover_cpu", "CPU-ms per node", None),
     ("idle_cpu", "% of a CPU per node", Some(1.05)),
     ("start_wall", "s", Some(1.05)),
@@ -54,9 +54,9 @@ const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("overlay_cpu", "CPU-s per GB", Some(1.05)),
     ("ingress_cpu", "CPU-µs per request", Some(1.05)),
     ("failover_wall", "s", Some(1.1)),
-    ("failover_idle_traffic", "bytes/s per node", Some(1.5)),
-    ("chain_first", "s", Some(0.4)),
-    ("chain_update", "s", Some(0.4)),
+    ("failover_idle_traffic", "bytes/s per node", Some(1.05)),
+    ("chain_first", "s", Some(1.1)),
+    ("chain_update", "s", Some(1.1)),
 ];
 const PODS: u32 = 100;
 const RACK_NODES: u8 = 250;

@@ -11,7 +11,7 @@ use nix::sched::{CloneFlags, unshare};
 use testkit::link::in_netns;
 
 use super::super::idle::{cpu_ns, field_kb};
-use super::super::{Better, Figure, Options, Report, meant, release};
+use super::super::{Better, Figure, Options, Report, release};
 use super::lab::{Lab, PATHS, Route};
 use super::traffic;
 use crate::run;
@@ -19,6 +19,7 @@ use crate::run;
 const SAMPLE_TIME: Duration = Duration::from_millis(700);
 /// How long a load runs before and after the quiet pods are measured.
 const MARGIN: Duration = Duration::from_millis(400);
+const CONTENDED: &str = "contended_gb";
 const HANDSHAKES: u32 = 1_000_000;
 const FLOOD_TIME_MAX: Duration = Duration::from_secs(120);
 /// Open connections, as threads times connections; a thread has a table of descriptors of its own.
@@ -31,7 +32,6 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let built = run::build_release()?.dir;
     let previous =
         release::install("release", &built, &std::fs::read(previous::shipped_quelead()?)?)?;
-    let is_wanted = |name| options.only.as_deref().is_none_or(|only| meant(only, name));
     let mut measure = || {
         // Nothing that this thread starts has a link to the host.
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -42,20 +42,20 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Result<()> {
             ensure!((0..25).any(answers), "{} does not answer", route.to);
         }
         let rounds = if options.quick { 3 } else { 15 };
-        if is_wanted("cost_") {
+        if report.wants("cost_") {
             costs(&labs, rounds, report)?;
         }
-        if is_wanted("upload_") {
+        if report.wants("upload_") {
             uploads(&labs, rounds, report)?;
         }
-        if is_wanted("neighbour_") {
+        if report.wants("neighbour_") {
             neighbours(&labs, Duration::from_secs(if options.quick { 1 } else { 4 }), report)?;
         }
         drop(labs);
-        if is_wanted("handshakes_") {
+        if report.wants("handshakes_") {
             handshakes(&Lab::flock(&built, 2)?, report)?;
         }
-        if is_wanted("table_") {
+        if report.wants("table_") {
             open_connections(&Lab::flock(&built, 3)?, report)?;
             new_flows(&Lab::flock(&built, 4)?, report)?;
         }
@@ -94,16 +94,24 @@ fn costs(labs: &[Lab; 3], rounds: usize, report: &mut Report) -> Result<()> {
         true => traffic::download(route, time),
         false => traffic::upload(route, 1, time),
     };
-    let loads: [(&str, &str, f64, Load<'_>); 3] = [
+    // The last has a quiet neighbour just before each sample, so that turns are short.
+    let loads: [(&str, &str, f64, Load<'_>); 4] = [
         ("gb", "CPU-s per GB", 1e9, &stream),
         ("request", "CPU-µs", 1e6, &traffic::requests),
         ("connection", "CPU-µs", 1e6, &|route, _| traffic::connections(route, 1_500)),
+        (CONTENDED, "CPU-s per GB", 1e9, &stream),
     ];
-    for (at, path) in PATHS.into_iter().enumerate() {
-        for (name, unit, scale, load) in loads {
+    for (name, unit, scale, load) in loads {
+        for (at, path) in PATHS.into_iter().enumerate() {
+            if !report.wants(&format!("cost_{path}_{name}")) {
+                continue;
+            }
             let mut samples = vec![[[0.0; 2]; 3]; rounds];
             for (round, sample) in samples.iter_mut().enumerate() {
                 for who in (0..3).map(|turn| (turn + round) % 3) {
+                    if name == CONTENDED {
+                        traffic::connections(&labs[who].quiet[at], 4)?;
+                    }
                     sample[who] = cpu_s(&labs[who], || load(&labs[who].busy[at], SAMPLE_TIME))?;
                 }
             }
@@ -111,7 +119,8 @@ fn costs(labs: &[Lab; 3], rounds: usize, report: &mut Report) -> Result<()> {
             report.add(compared(format!("cost_{path}_{name}"), each, unit))?;
             let ratio = |part: usize| median(samples.iter().map(|it| it[0][part] / it[1][part]));
             let figure = lower(format!("cost_{path}_{name}_vs_release"), ratio(1), "ratio");
-            report.add(figure.peer("agents_alone", ratio(0)).goal(1.05))?;
+            let figure = figure.peer("agents_alone", ratio(0));
+            report.add(if name == CONTENDED { figure } else { figure.goal(1.05) })?;
         }
     }
     Ok(())
@@ -145,6 +154,9 @@ fn neighbours(labs: &[Lab; 3], time: Duration, report: &mut Report) -> Result<()
     ];
     for (name, load) in loads {
         for (at, path) in PATHS.into_iter().enumerate() {
+            if !report.wants(&format!("neighbour_{name}_{path}")) {
+                continue;
+            }
             let (mut medians, mut losses) = ([None; 3], [None; 3]);
             for (who, lab) in labs.iter().enumerate() {
                 let (sent, times) = thread::scope(|scope| {
