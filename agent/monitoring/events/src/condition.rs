@@ -253,7 +253,8 @@ Condition, ConditionReason, Impact;
     ImageLayersUnpacked: Limitation {}
         = "images are unpacked into directories, which is slower and needs twice the disk space; \
            Linux 6.12 or later mounts them directly";
-    /// No spec can refer to a label, disk class or device of `node.toml`. Correct its name.
+    /// No spec can refer to a label, disk class or device of `node.toml`, or a value there is
+    /// clamped. Correct it.
     InvalidNodeSetting: Limitation { error: String }
         = "invalid setting in node.toml: {error}; correct it, then restart the agent";
     /// The clean-up at start failed. Unmount the leftovers, or reboot.
