@@ -45,9 +45,9 @@ pub(super) struct Pool {
 impl Pool {
     /// Whether an owner with `own` protected entries may have another.
     ///
-    /// Three quarters of the table are shared: an owner may take two thirds of what the others leave
-    /// of them, so one alone gets half of the table. Most of the last quarter is for owners with few
-    /// entries, and the rest for handshakes.
+    /// Three quarters of the table are shared: an owner may take two thirds of what the others
+    /// leave of them, so one alone gets half of the table. Most of the last quarter is for owners
+    /// with few entries, and the rest for handshakes.
     fn admits(self, own: u32) -> bool {
         let left = (self.capacity / 4 * 3).saturating_sub(self.protected - own);
         let is_small = own < (self.capacity / 1_024).max(4);

@@ -21,8 +21,8 @@ const DEBT_QUANTA_MAX: i64 = 8;
 pub(super) enum Tenant {
     /// What a pod or the name server sends.
     Tun(End),
-    /// What arrives for a pod or a service from outside or from other nodes, or for an outside client
-    /// from a pod.
+    /// What arrives for a pod or a service from outside or from other nodes, or for an outside
+    /// client from a pod.
     Address(Ipv4Addr),
     /// What this node's own programs, such as the ingress, send to a pod or a service.
     FromNode(Ipv4Addr),
@@ -39,8 +39,8 @@ impl Tenant {
     }
 }
 
-/// Each packet looks its tenant up a few times. Few tenants are active at once, so the hash need not
-/// resist collisions, and without a random key the order of equals is the same in every run.
+/// Each packet looks its tenant up a few times. Few tenants are active at once, so the hash need
+/// not resist collisions, and without a random key the order of equals is the same in every run.
 #[derive(Default)]
 struct TenantHasher(u64);
 

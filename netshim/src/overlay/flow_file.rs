@@ -21,7 +21,8 @@ pub(super) struct FlowFile {
 }
 
 impl FlowFile {
-    /// Passes the file's content to `restore`, which returns the most bytes that the table can need.
+    /// Passes the file's content to `restore`, which returns the most bytes that the table can
+    /// need.
     pub(super) fn open(mut file: File, restore: impl FnOnce(&[u8]) -> usize) -> io::Result<Self> {
         let mut records = Vec::new();
         // The clients of unreadable entries are reset.

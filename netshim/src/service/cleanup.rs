@@ -18,8 +18,8 @@ const REQUEST_US: u64 = 6_000_000;
 pub(super) struct Cleanup {
     /// The backends that connections may have. A change that keeps them all needs no pass.
     pub(super) backends: HashSet<Ipv4Addr>,
-    /// The entries below this position are still to be looked at. A removal moves only an entry from
-    /// above it.
+    /// The entries below this position are still to be looked at. A removal moves only an entry
+    /// from above it.
     left: u32,
     /// Backends that are in no service any more.
     orphans: HashSet<Ipv4Addr>,

@@ -1,4 +1,5 @@
-//! A client or a pod fills a limit of a real node: its neighbours are served, and operators are told.
+//! A client or a pod fills a limit of a real node: its neighbours are served, and operators are
+//! told.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};

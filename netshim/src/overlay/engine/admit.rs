@@ -30,16 +30,18 @@ impl<R: Rng> Engine<R> {
             }
         };
         let is_reply_from_host = from == End::Host && !is_translated && is_reply(self);
+        if let Some(why) = self.host_denial(to, inner, packet) {
+            return Verdict::Refuse(why, icmp::Reason::Prohibited);
+        }
         let replies = match self.apply_policy(to, inner, packet) {
             Ok(replies) => replies,
-            Err(Verdict::Drop(DropReason::Policy) | Verdict::Refuse(DropReason::Policy, _))
-                if to != End::Host
-                    && policy::is_datagram(inner)
-                    && (is_reply_from_host || is_reply(self)) =>
-            {
+            Err(_) if policy::is_datagram(inner) && (is_reply_from_host || is_reply(self)) => {
                 return verdict;
             }
-            Err(denial) => return denial,
+            // The pod may be too new for this node to know. Dropping silently lets the client
+            // retry.
+            Err(PolicyDenial::Unknown) => return Verdict::Drop(DropReason::Policy),
+            Err(_) => return Verdict::Refuse(DropReason::Policy, icmp::Reason::Prohibited),
         };
         // The host's conntrack table gets an entry, which may come to take another pod's room.
         let crosses_host =
@@ -58,41 +60,35 @@ impl<R: Rng> Engine<R> {
         self.path.routes.gateway(address) == Some(address)
     }
 
-    /// A pod and its own node can always reach each other.
-    fn apply_policy(&self, to: End, inner: &Inner, packet: &[u8]) -> Result<Replies, Verdict> {
-        let refuse = |why| Err(Verdict::Refuse(why, icmp::Reason::Prohibited));
-        if to == End::Host {
-            if self.policy.is_for_api(inner) {
-                return Ok(Replies::Allowed);
-            }
-            if self.is_gateway(inner.destination) {
-                if self.connects_to_host(inner, packet) {
-                    return refuse(DropReason::Machine);
-                }
-            } else if !self.policy.allows_egress(inner.destination)
-                && !self.policy.is_for_ingress(inner)
-            {
-                return refuse(DropReason::NoEgress);
-            }
-            if self.policy.is_closed(inner, packet) {
-                return refuse(DropReason::Policy);
-            }
+    /// Why a packet may not go to the host or through it, whatever the apps' rules say.
+    fn host_denial(&self, to: End, inner: &Inner, packet: &[u8]) -> Option<DropReason> {
+        if to != End::Host || self.policy.is_for_api(inner) {
+            return None;
         }
+        if self.is_gateway(inner.destination) {
+            if self.connects_to_host(inner, packet) {
+                return Some(DropReason::Machine);
+            }
+        } else if !self.policy.allows_egress(inner.destination)
+            && !self.policy.is_for_ingress(inner)
+        {
+            return Some(DropReason::NoEgress);
+        }
+        self.policy.is_closed(inner, packet).then_some(DropReason::Policy)
+    }
+
+    /// A pod and its own node can always reach each other.
+    fn apply_policy(&self, to: End, inner: &Inner, packet: &[u8]) -> Result<Replies, PolicyDenial> {
         if self.policy.is_open()
             || to == End::Names
+            || to == End::Host && self.policy.is_for_api(inner)
             || inner.source == RESOLVER
             || self.is_gateway(inner.source)
             || self.is_gateway(inner.destination)
         {
             return Ok(Replies::Allowed);
         }
-        match self.policy.check(inner, packet, |addr| self.path.party(addr)) {
-            Ok(replies) => Ok(replies),
-            // The pod may be too new for this node to know. Dropping silently lets the client
-            // retry.
-            Err(PolicyDenial::Unknown) => Err(Verdict::Drop(DropReason::Policy)),
-            Err(_) => refuse(DropReason::Policy),
-        }
+        self.policy.check(inner, packet, |addr| self.path.party(addr))
     }
 
     /// Whether a packet opens a connection to a service of the host. The firewall rejects that too,

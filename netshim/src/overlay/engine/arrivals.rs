@@ -88,7 +88,8 @@ impl<R: Rng> Engine<R> {
 
     /// The lane for a packet that has to wait and may belong to a flood with forged sources, which
     /// would fill all of its tenant's lanes. That is any packet of an outside client until it has
-    /// had an answer, and that answer, unless the client has had a connection lately or tries again.
+    /// had an answer, and that answer, unless the client has had a connection lately or tries
+    /// again.
     pub(in super::super) fn unproven_lane(
         &mut self,
         now_us: u64,

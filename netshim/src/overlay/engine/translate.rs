@@ -88,8 +88,13 @@ impl<R: Rng> Engine<R> {
             if is_pod
                 && !to_service
                 && let Some((gateway, client)) = self.services.external_reply(now_us, inner, packet)
-                && let Some(peer) = self.path.routes.peer_of(gateway.into())
             {
+                // A restarted agent does not know its peers yet. Through the host, the reply would
+                // come from another address, and the client would reset the connection.
+                let Some(peer) = self.path.routes.peer_of(gateway.into()) else {
+                    self.counters.dropped(DropReason::NoPeer);
+                    return None;
+                };
                 readdress(packet, inner, Side::Destination, client, open);
                 return Some(Route { to: Some(End::Peer(peer)), sent });
             }

@@ -186,3 +186,33 @@ fn a_flood_before_a_session_displaces_only_its_own_packets() {
     (0..1_000).for_each(|_| world.pod_sends(0, VnetHdr::default(), &flood));
     assert!(arrived(&mut world)[0].ends_with(b"first"));
 }
+
+#[test]
+fn a_reply_for_an_entry_node_that_is_not_known_yet_does_not_leave_through_the_host() {
+    let (mut world, client) = (World::with_neighbour(), (OUTSIDE, 4_000));
+    assert!(world.carries(0, End::Host, &segment(client, (FRONT, 80), SYN, 0)));
+    let own = OwnPrefixes {
+        range4: OVERLAY4,
+        machine: underlay(2).ip(),
+        prefix4: OVERLAY4.node(2),
+        prefix6: node6(2),
+        overlay6: "fd00:1:2::/48".parse().unwrap(),
+        egress: true,
+    };
+    world.engines[1].path.routes = Routes::new(own, &[]);
+    assert!(!world.carries(1, POD, &segment((pod4(2), 80), client, SYN | ACK, 0)));
+    assert_eq!(world.drops(1, DropReason::NoPeer), 1);
+}
+
+#[test]
+fn a_pod_that_may_call_nobody_answers_a_datagram_that_the_host_forwards_to_it() {
+    let mut world = World::with_neighbour();
+    let silent = Sides { from: None, to: Some(Arc::new(AllowList::default())) };
+    let rules =
+        Rules { pods: [(pod4(1), 0)].into(), apps: vec![silent].into(), ..Rules::default() };
+    world.engines[0].set_rules(rules, &mut world.ports[0]);
+    let (client, server) = ((OUTSIDE, 4_000), (pod4(1), 53));
+    assert!(!world.carries(0, POD, &datagram(server, client)));
+    assert!(world.carries(0, End::Host, &datagram(client, server)));
+    assert!(world.carries(0, POD, &datagram(server, client)));
+}

@@ -1,5 +1,5 @@
-//! Two nodes with a busy and a quiet set of pods: as a dev flock, and built from the kernel's bridge,
-//! VXLAN and DNAT. Pods only lend their network namespaces to the threads of `traffic`.
+//! Two nodes with a busy and a quiet set of pods: as a dev flock, and built from the kernel's
+//! bridge, VXLAN and DNAT. Pods only lend their network namespaces to the threads of `traffic`.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;

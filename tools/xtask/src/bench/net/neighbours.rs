@@ -1,5 +1,5 @@
-//! What a busy pod or a flood from outside does to its neighbours, and what the overlay costs without
-//! one. The peers are the latest release, and the kernel's bridge, VXLAN and DNAT.
+//! What a busy pod or a flood from outside does to its neighbours, and what the overlay costs
+//! without one. The peers are the latest release, and the kernel's bridge, VXLAN and DNAT.
 
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Barrier;

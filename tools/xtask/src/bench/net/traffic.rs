@@ -246,8 +246,8 @@ fn syn(from: SocketAddrV4, to: SocketAddrV4) -> [u8; 40] {
     ]
 }
 
-/// Sends a datagram every 2 ms, whether the last has been answered or not. Returns their number, and
-/// the round trips in milliseconds.
+/// Sends a datagram every 2 ms, whether the last has been answered or not. Returns their number,
+/// and the round trips in milliseconds.
 pub(super) fn ping(route: &Route, time: Duration) -> Result<(usize, Vec<f64>)> {
     let socket = in_netns(&route.client, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))??;
     socket.connect(route.to)?;
