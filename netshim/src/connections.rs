@@ -82,6 +82,9 @@ pub(crate) struct Connections {
     /// Where the next search for a free port starts.
     port: u16,
     file: Option<persist::Changes>,
+    /// For [`Connections::move_forward`]: the front's length, and where its last search ended.
+    front_len: u32,
+    front_hand: u32,
 }
 
 impl Connections {
@@ -100,6 +103,8 @@ impl Connections {
             direct: 0,
             port: 0,
             file: None,
+            front_len: persist::FRONT_LEN,
+            front_hand: 0,
         }
     }
 
@@ -217,7 +222,7 @@ impl Connections {
         self.direct += u32::from(matches!(flow.kind, Kind::Direct { .. }));
         self.expiry_s = self.expiry_s.min(flow.last_s + flow.state.timeout_s());
         self.mark_changed(at);
-        at
+        self.move_forward(at)
     }
 
     /// Removes an entry. The last one takes its position.
@@ -299,7 +304,9 @@ impl Connections {
         let surplus = self.full_queue(share, state).filter(|_| state != before.state);
         self.shares.link(&mut self.entries, at);
         self.expiry_s = self.expiry_s.min(now_s + state.timeout_s());
-        let Some(surplus) = surplus else { return at };
+        let Some(surplus) = surplus else {
+            return if state == before.state { at } else { self.move_forward(at) };
+        };
         self.evict(surplus);
         if at == self.len() { surplus } else { at }
     }

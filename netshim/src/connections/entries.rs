@@ -36,6 +36,15 @@ impl Chunks {
         self.0.get(at as usize / CHUNK)?.get(at as usize % CHUNK)
     }
 
+    fn push(&mut self, len: u32, entry: Entry) {
+        if self.0.len() <= len as usize / CHUNK {
+            self.0.push(Vec::new());
+        }
+        if let Some(chunk) = self.0.get_mut(len as usize / CHUNK) {
+            chunk.push(entry);
+        }
+    }
+
     fn key(&self, at: u32, direction: Direction) -> Option<Key> {
         self.get(at)?.flow.key(direction)
     }
@@ -91,12 +100,7 @@ impl Entries {
     /// Appends an entry whose keys are not in use.
     pub(super) fn push(&mut self, entry: Entry) -> u32 {
         let at = self.len;
-        if self.chunks.0.len() <= at as usize / CHUNK {
-            self.chunks.0.push(Vec::new());
-        }
-        if let Some(chunk) = self.chunks.0.get_mut(at as usize / CHUNK) {
-            chunk.push(entry);
-        }
+        self.chunks.push(at, entry);
         self.len += 1;
         self.index.resize_with(2 * self.parts, HashTable::new);
         for direction in DIRECTIONS {
@@ -126,6 +130,20 @@ impl Entries {
         self.chunks.0.truncate(last as usize / CHUNK + 2);
     }
 
+    /// Moves an entry to a position that no key points to: a former one, or the one after the last.
+    /// The latter is dropped again when its entry moves on.
+    pub(super) fn relocate(&mut self, from: u32, to: u32) {
+        let Some(entry) = self.get(from).copied() else { return };
+        self.reindex(from, Some(to));
+        match self.get_mut(to) {
+            Some(hole) => *hole = entry,
+            None => self.chunks.push(to, entry),
+        }
+        if from == self.len {
+            self.chunks.0.get_mut(from as usize / CHUNK).and_then(Vec::pop);
+        }
+    }
+
     /// Points an entry's keys to another position, or to none.
     fn reindex(&mut self, at: u32, to: Option<u32>) {
         for direction in DIRECTIONS {
@@ -137,7 +155,7 @@ impl Entries {
                 Some(to) => *found.get_mut() = to,
                 None => drop(found.remove()),
             }
-            if table.capacity() > 8 * table.len() + 16 {
+            if to.is_none() && table.capacity() > 8 * table.len() + 16 {
                 let rehash = |at: &u32| self.hasher.hash_one(self.chunks.key(*at, direction));
                 table.shrink_to(2 * table.len(), rehash);
             }

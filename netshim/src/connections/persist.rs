@@ -47,6 +47,10 @@ pub fn kept(file: &[u8]) -> impl Iterator<Item = ConnectionEntry> {
 /// The first keepalive probe after a restart waits for the node's pods and sessions.
 const FIRST_PROBE_S: u32 = 5;
 
+/// The records that release 0.5 reads, and how many of them one search looks at.
+pub(super) const FRONT_LEN: u32 = 65_536;
+const FRONT_TRIES: usize = 256;
+
 /// What the file lacks.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
@@ -78,6 +82,31 @@ impl Connections {
             }
         }
         self.file = Some(Changes { positions: Vec::new(), is_blank: true });
+    }
+
+    /// Release 0.5 reads only the file's first records. So that going back to it keeps them, an
+    /// established connection behind those changes places with an entry that matters less. Returns
+    /// its position.
+    pub(super) fn move_forward(&mut self, at: u32) -> u32 {
+        let matters =
+            |flow: &Flow| flow.state.is_protected() && !matches!(flow.kind, Kind::Direct { .. });
+        if at < self.front_len || !self.get(at).is_some_and(matters) {
+            return at;
+        }
+        for _ in 0..FRONT_TRIES {
+            self.front_hand = (self.front_hand + 1) % self.front_len;
+            let (other, spare) = (self.front_hand, self.len());
+            if self.get(other).is_some_and(|flow| !matters(flow)) {
+                for (from, to) in [(other, spare), (at, other), (spare, at)] {
+                    self.entries.relocate(from, to);
+                    self.shares.point_neighbours(&mut self.entries, to, (to, to));
+                }
+                self.mark_changed(other);
+                self.mark_changed(at);
+                return other;
+            }
+        }
+        at
     }
 
     /// The most bytes that the file can need.

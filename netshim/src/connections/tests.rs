@@ -42,6 +42,7 @@ impl Rig {
     fn new(capacity: u32) -> Self {
         let counters = Arc::<Counters>::default();
         let mut table = Connections::new(capacity, counters.clone());
+        table.front_len = table.front_len.min(capacity / 4);
         table.restore(0, 0, &[]);
         Self { table, counters, file: Vec::new(), now_s: 0, start_s: 0 }
     }
@@ -102,8 +103,9 @@ impl Rig {
 
     fn restart(&mut self) {
         self.save();
+        let front_len = self.table.front_len;
         self.table = Connections::new(self.table.shares.pools[0].capacity, self.counters.clone());
-        self.start_s = self.now_s;
+        (self.start_s, self.table.front_len) = (self.now_s, front_len);
         self.table.restore(0, self.now_s as u32, &self.file);
     }
 
@@ -393,6 +395,21 @@ fn an_idle_connection_of_a_pod_lasts_as_long_as_it_answers_probes() {
         assert!(rig.packet(&flow, Direction::Request, segment(ACK)));
     }
     assert_eq!((rig.wait(6 * 86_400).len(), rig.table.len()), (9, 0));
+}
+
+#[test]
+fn established_connections_are_in_the_part_of_the_file_that_release_0_5_reads() {
+    let mut rig = Rig::new(4_096);
+    assert!((0..2_000).all(|n| rig.open(&flow(0, 3 + n as u8 % 2, n, PROTOCOL_TCP))));
+    rig.wait(10);
+    let flows = Vec::from_iter((0..500).map(|n| flow(0, 0, n, PROTOCOL_TCP)));
+    assert!(flows.iter().all(|flow| rig.connect(flow)));
+    for _ in 0..2 {
+        assert!(flows.iter().all(|flow| rig.position(flow).unwrap() < rig.table.front_len));
+        rig.restart();
+        rig.table.check();
+        assert_eq!(rig.table.len(), 2_500);
+    }
 }
 
 #[test]
