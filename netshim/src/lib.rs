@@ -49,7 +49,7 @@
 //!   `each_size_is_found_to_the_byte`, `tests/it/mtu.rs`.
 //! - No established connection is evicted, and every entry expires:
 //!   `connections::tests::the_table_behaves_like_its_model`.
-//! - A quiet pod waits for one turn of a busy one at most: `overlay::turns::tests`.
+//! - A quiet pod goes before busy ones: `overlay::turns::tests`.
 //! - Two nodes do not keep one IPv4 prefix: `claims_converge`.
 //! - No call changes the caller's network namespace: `the_caller_stays_in_its_namespace`.
 //! - Every queue, table and rate is bounded; each `*_MAX` constant documents what happens at the
