@@ -171,7 +171,20 @@ tagged! {
         87 => compared_ms: BTreeMap<u64, u64>,
         88 => reach: Reach,
         // This is the 64th field. New ones go into it, with the tags 90 to 95 and from 128 on.
-        extension 89 {}
+        extension 89 {
+            /// The wall clock at which its planned absence ends, in milliseconds; 0 without one.
+            90 => away_until_ms: u64,
+            /// Its build asks the disruption gate and repairs spreads. Set by the scheduler.
+            91 => has_gate: bool,
+            /// Set by the scheduler: see [`Departure`](crate::Departure).
+            92 => is_cleared: bool,
+            /// Why it is not cleared yet; empty if it does not ask.
+            93 => waits_for: String,
+            /// It is drained in order to be removed, so its failure domain may go with it.
+            94 => is_retiring: bool,
+            /// It also moves replicas with volumes, and for soft spreads: `auto_rebalance`.
+            95 => auto_rebalance: bool,
+        }
     }
 }
 
@@ -368,6 +381,12 @@ impl NodeRecord {
         // Older builds send no reason codes, only the text with its prefix.
         self.condition_reasons.iter().any(|reason| reason == MAINTENANCE_REASON)
             || self.conditions.iter().any(|condition| condition.starts_with(MAINTENANCE))
+    }
+
+    /// Whether its absence is planned: its volumes, copies and votes stay where they are.
+    #[must_use]
+    pub fn is_away(&self, wall_ms: u64) -> bool {
+        wall_ms < self.away_until_ms
     }
 
     /// It takes no new pods but daemons.

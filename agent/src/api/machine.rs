@@ -118,7 +118,7 @@ async fn await_refusal(refusal: oneshot::Receiver<String>) -> Result<(), ApiErro
 
 pub(super) async fn retry(State(shared): State<ServerState>) -> Answer<types::Availability> {
     shared.core.command(EndMaintenance {}).await??;
-    Ok(Json(types::Availability { wish: String::new() }))
+    Ok(Json(types::Availability::default()))
 }
 
 pub(super) async fn console() -> Answer<types::Console> {

@@ -87,7 +87,7 @@ async fn call<A: serde::de::DeserializeOwned>(
 
 /// Cordons or drains a node without waiting; an empty `wish` makes it schedulable again.
 pub async fn set_wish(context: &Context, name: &str, wish: &str) -> Result<Availability> {
-    let wish = Availability { wish: wish.into() };
+    let wish = Availability { wish: wish.into(), ..Availability::default() };
     call(context, name, Method::PUT, &routes::availability(), &wish).await
 }
 
@@ -103,7 +103,8 @@ pub enum Power {
 /// Tells a node to drain and then end. Returns its answer, and its state before the order.
 pub async fn power(context: &Context, name: &str, power: Power) -> Result<(PowerOrder, Node)> {
     let before = get(context, name).await?;
-    let order = PowerOrder { power: if power == Power::Reboot { "reboot" } else { "off" }.into() };
+    let power = if power == Power::Reboot { "reboot" } else { "off" };
+    let order = PowerOrder { power: power.into(), force: false };
     Ok((call(context, name, Method::POST, &routes::power(), &order).await?, before))
 }
 

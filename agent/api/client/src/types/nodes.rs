@@ -65,6 +65,14 @@ pub struct Node {
     pub condition_details: Vec<NodeCondition>,
     /// The requested availability: empty, `cordon` or `drain`.
     pub wish: String,
+    /// When its planned absence ends, in milliseconds since 1970; 0 without one, or after that.
+    pub away_until_ms: u64,
+    /// It asks disruption budgets before it reboots. Releases before 0.6 do not.
+    pub has_gate: bool,
+    /// It is due to go down, and all apps and replicated volumes can spare it.
+    pub cleared: bool,
+    /// Which app or volume cannot spare it yet, and why.
+    pub waits_for: String,
     /// The boot counter of this record. A restarted node is a member before its new record arrives.
     pub boot: u64,
     /// The source of each label.
@@ -141,17 +149,32 @@ pub struct NodeCondition {
 }
 
 /// The requested availability of a node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Availability {
     /// Empty, `cordon`, `drain`, or `reboot`: a drain that leaves volumes and ends with the agent.
     pub wish: String,
+    /// Plans an absence of this many seconds. A drain then stops pods with volumes in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub away_s: Option<u64>,
+    /// With `reboot`: it is withdrawn after this many seconds unless it is repeated; 0 does so now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_s: Option<u64>,
+    /// Disruption budgets are ignored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+    /// With `drain`: the node will be removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retire: bool,
 }
 
-/// How to stop a machine.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// How to stop a machine. A node that is not cleared yet waits for that for five minutes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PowerOrder {
     /// `off`, `reboot` or `halt`.
     pub power: String,
+    /// Disruption budgets are ignored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// The tail of the agent's log, or of the kernel's, which includes PID 1's messages.
