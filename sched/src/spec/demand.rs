@@ -17,8 +17,12 @@ use super::{
 pub type Features = BTreeMap<String, u64>;
 
 /// The level of scheduling features of this build. 1: affinity, priority, autoscaling and counted
-/// devices. An older build would ignore these keys, so it must not run such a spec.
-pub const SCHEDULING_LEVEL: u64 = 1;
+/// devices. An older build would ignore these keys, so it must not run such a spec. 2:
+/// [`BUDGET_LEVEL`].
+pub const SCHEDULING_LEVEL: u64 = 2;
+/// The level of scheduling features that accepts a spec with `[disruption]`. No spec demands it,
+/// because its pods would have to leave the older nodes.
+pub const BUDGET_LEVEL: u64 = 2;
 
 /// The level of volume features that has named and scratch volumes, `subpath` and `fs_group`.
 pub const VOLUMES_LEVEL: u64 = 1;

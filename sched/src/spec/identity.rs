@@ -205,7 +205,7 @@ impl Spec {
             namespace, app: _, labels: _, version: _,
             // These decide how many pods run, where and when.
             kind: _, replicas: _, scale: _, parallelism: _, schedule: _, before: _, place: _,
-            limits_required: _, files: _, update: _, partition: _, drain_ms: _,
+            limits_required: _, files: _, update: _, disruption: _, partition: _, drain_ms: _,
             // These route traffic and apply to running pods.
             publish: _, allow: _, serve: _,
         } = self;

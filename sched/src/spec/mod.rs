@@ -24,6 +24,7 @@ mod containers;
 pub mod defaults;
 pub mod demand;
 pub mod diag;
+mod disruption;
 pub mod expr;
 mod fields;
 pub mod host_access;
@@ -53,6 +54,7 @@ pub use demand::{
     built_in_features, node_set, scoped_feature,
 };
 pub use diag::Diagnostic;
+pub use disruption::Disruption;
 pub use expr::Expr;
 pub use network::{
     Allow, ForwardAuth, IpRange, Lan, PUBLISH_MAX, PathMatch, PeerSelector, Publish, RouteOptions,
@@ -99,6 +101,9 @@ pub struct Spec {
     pub place: Place,
     /// The rollout policy.
     pub update: Update,
+    /// See [`disruption_budget`](Self::disruption_budget).
+    #[serde(default)]
+    pub disruption: Option<Disruption>,
     /// What happens when nodes cannot be reached.
     pub partition: Partition,
     /// Volumes that the containers may mount.

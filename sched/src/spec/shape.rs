@@ -143,7 +143,9 @@ fn as_text(key: &str, text: String) -> String {
     let number = text.replace('_', "").parse::<f64>().ok();
     match (key, number) {
         ("tcp" | "http" | "grpc", Some(_)) => format!(":{text}"),
-        ("max_surge" | "max_unavailable", Some(share)) if (0.0..=1.0).contains(&share) => {
+        ("max_surge" | "max_unavailable" | "min_available", Some(share))
+            if (0.0..=1.0).contains(&share) =>
+        {
             format!("{}%", (share * 100.0).round())
         }
         ("memory" | "memory_high" | "disk" | "size" | "rate" | "read" | "write", Some(bytes))

@@ -27,6 +27,8 @@ pub struct Flock {
     pub grants: Vec<sched::spec::Features>,
     /// A node lacks the spec keys of [`sched::spec::demand::CONTENT_LEVEL`].
     pub is_outdated: bool,
+    /// A node would refuse a spec with `[disruption]`.
+    pub lacks_budgets: bool,
     /// By namespace, the addresses of the pool that no other namespace has.
     pub pool: BTreeMap<String, Vec<std::net::Ipv4Addr>>,
     /// The open ports of all namespaces, such as `80/tcp` or `70-79/udp`, each with its

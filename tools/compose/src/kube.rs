@@ -5,6 +5,7 @@ mod api;
 mod autoscaler;
 mod claims;
 mod container;
+mod disruption;
 mod environment;
 mod hooks;
 mod mounts;
@@ -36,14 +37,8 @@ use crate::{App, Conversion, Error, Request, Source, ValueObject, values};
 const OBJECTS_MAX: usize = 10_000;
 
 /// Kinds that can be dropped without loss.
-const NEEDLESS: [&str; 6] = [
-    "Namespace",
-    "ServiceAccount",
-    "StorageClass",
-    "PodDisruptionBudget",
-    "LimitRange",
-    "ResourceQuota",
-];
+const NEEDLESS: [&str; 5] =
+    ["Namespace", "ServiceAccount", "StorageClass", "LimitRange", "ResourceQuota"];
 /// Kinds that must not be dropped silently, each with its `--force` value and its note.
 const OTHERS: [(&str, &str, &str); 3] = [
     ("APIService", "kubernetes-api", API),
@@ -192,6 +187,7 @@ pub(crate) fn translate(
     routes::publish(&mut cx, &objects, &mut apps);
     policies::restrict(&mut cx, &objects, &mut apps);
     autoscaler::autoscalers(&mut cx, &objects, &mut apps);
+    disruption::budgets(&mut cx, &objects, &mut apps);
     let unmounted = claims::finish(&mut cx, &objects);
     let mut done: Vec<App> = Vec::new();
     for (object, document) in &apps {
@@ -316,6 +312,7 @@ impl<'a> Cx<'a> {
             | "Service"
             | "HorizontalPodAutoscaler"
             | "PriorityClass"
+            | disruption::KIND
             | policies::KIND
             | claims::CLAIM
             | claims::VOLUME => {

@@ -2,6 +2,7 @@
 //! of them.
 
 mod claims;
+mod disruption;
 mod edits;
 mod fields;
 mod isolation;

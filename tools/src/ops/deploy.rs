@@ -27,7 +27,7 @@ use client::types::{AppPhase, PlannedApp};
 use client::{Error, ErrorCode, routes};
 use planner::{App, Cause, DesiredState, Removal};
 use records::Submission;
-use sched::spec::demand::CONTENT_LEVEL;
+use sched::spec::demand::{BUDGET_LEVEL, CONTENT_LEVEL};
 use sched::spec::{Demand, Kind, NetworkAccess};
 
 pub(super) use self::resolve::resolve;
@@ -202,8 +202,9 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
         flock.grants.extend(offers.nodes.into_values());
         flock.pool.insert(namespace, offers.pool);
     }
-    flock.is_outdated = flock.grants.is_empty()
-        || flock.grants.iter().any(|it| !Demand::Volumes(CONTENT_LEVEL).met(it));
+    let lacks = |it: Demand| flock.grants.is_empty() || !flock.grants.iter().all(|has| it.met(has));
+    flock.is_outdated = lacks(Demand::Volumes(CONTENT_LEVEL));
+    flock.lacks_budgets = lacks(Demand::Scheduling(BUDGET_LEVEL));
     let options =
         ComposeOptions { flock, stored: lenient.stored, is_final: true, ..args.compose.clone() };
     let bases = set.bases(&options);

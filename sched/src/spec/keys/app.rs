@@ -198,6 +198,11 @@ pub const SPEC: Section = Section {
             "update = { max_surge = 1 }",
         ),
         key(
+            "disruption",
+            "How many replicas maintenance may take down: see [disruption].",
+            "disruption = { max_unavailable = 1 }",
+        ),
+        key(
             "partition",
             "What happens when nodes cannot be reached: see [partition].",
             "partition = { replace_after = \"10s\" }",

@@ -61,10 +61,32 @@ const fn key(name: &'static str, what: &'static str, example: &'static str) -> K
 
 /// The sections of the reference. `live`, `start` and `primary` are covered by `ready`, `configs`
 /// by `secrets`, `apart` by `with`.
-pub const SECTIONS: [&Section; 24] = [
-    &SPEC, &CONTAINER, &READY, &STOP, &BACKOFF, &LOG, &IO, &TMPFS, &MOUNTS, &SECRETS, &VOLUME,
-    &COPY, &PUBLISH, &LAN, &SERVICE, &ALLOW, &PLACE, &SPREAD, &WITH, &SCALE, &METRIC, &UPDATE,
-    &CANARY, &PARTITION,
+pub const SECTIONS: [&Section; 25] = [
+    &SPEC,
+    &CONTAINER,
+    &READY,
+    &STOP,
+    &BACKOFF,
+    &LOG,
+    &IO,
+    &TMPFS,
+    &MOUNTS,
+    &SECRETS,
+    &VOLUME,
+    &COPY,
+    &PUBLISH,
+    &LAN,
+    &SERVICE,
+    &ALLOW,
+    &PLACE,
+    &SPREAD,
+    &WITH,
+    &SCALE,
+    &METRIC,
+    &UPDATE,
+    &CANARY,
+    &DISRUPTION,
+    &PARTITION,
 ];
 
 /// A hint for a key in the wrong table: TOML assigns a line to the last header above it.

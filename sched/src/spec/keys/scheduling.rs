@@ -1,4 +1,4 @@
-//! The keys of `[place]`, `[scale]`, `[update]` and `[partition]`.
+//! The keys of `[place]`, `[scale]`, `[update]`, `[disruption]` and `[partition]`.
 
 use super::{Place, Section, key};
 
@@ -247,6 +247,29 @@ pub const CANARY: Section = Section {
             "How long the canary pods must serve before the rollout continues, up to a day. \
              Default: the value of `update.watch`.",
             "bake = \"5m\"",
+        ),
+    ],
+    later: &[],
+};
+
+/// `[disruption]`.
+pub const DISRUPTION: Section = Section {
+    name: "[disruption]",
+    what: "A service's disruption budget, which drains, reboots, upgrades and rebalancing respect. \
+           Set exactly one key. Without this table the budget is `update.max_unavailable`, and at \
+           least one replica. Changing it restarts no pod.",
+    place: Place::Table("[disruption]", ""),
+    keys: &[
+        key(
+            "max_unavailable",
+            "Replicas that may be unavailable for any reason when maintenance stops one: a number, \
+             or a percentage that is rounded up.",
+            "max_unavailable = 1",
+        ),
+        key(
+            "min_available",
+            "Replicas that must stay ready: a number, or a percentage that is rounded up.",
+            "min_available = \"51%\"",
         ),
     ],
     later: &[],

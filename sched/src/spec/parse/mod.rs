@@ -147,6 +147,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
     let replicas = if for_others { 0 } else { replicas };
     let place = place::place(cx, &top, kind);
     let update = place::update(cx, &top, &place);
+    let disruption = place::disruption(cx, &top, kind);
     let partition = place::partition(cx, &top, kind);
     let mut spec = Spec {
         namespace,
@@ -157,6 +158,7 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         containers: containers.into(),
         place,
         update,
+        disruption,
         partition,
         volumes,
         limits_required,

@@ -112,7 +112,7 @@ pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
 }
 
 /// Keys that are meaningless for an app without containers.
-const POD_KEYS: [&str; 18] = [
+const POD_KEYS: [&str; 19] = [
     "lan",
     "hostname",
     "domainname",
@@ -122,6 +122,7 @@ const POD_KEYS: [&str; 18] = [
     "place",
     "scale",
     "update",
+    "disruption",
     "partition",
     "hosts",
     "drain",

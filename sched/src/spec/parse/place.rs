@@ -1,4 +1,4 @@
-//! `[place]`, `[update]` and `[partition]`.
+//! `[place]`, `[update]`, `[disruption]` and `[partition]`.
 
 use compact::BTreeMap;
 use toml::de::{DeTable, DeValue};
@@ -7,8 +7,9 @@ use super::{DAY_MS, duration, label, name, required, selector_lint};
 use crate::spec::fields::{At, Cx, Table};
 use crate::spec::shape::ValueType;
 use crate::spec::{
-    AFFINITIES_MAX, Affinity, Amount, Canary, Expr, Kind, OnFailure, PRIORITY_MAX, Partition,
-    PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update, ValueError, keys, units,
+    AFFINITIES_MAX, Affinity, Amount, Canary, Disruption, Expr, Kind, OnFailure, PRIORITY_MAX,
+    Partition, PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update, ValueError, keys,
+    units,
 };
 
 pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
@@ -236,6 +237,27 @@ pub(super) fn update(cx: &mut Cx<'_>, top: &Table<'_, '_>, place: &Place) -> Upd
         cx.error_help(table.span.clone(), message, "set max_unavailable = 1");
     }
     update
+}
+
+pub(super) fn disruption(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Option<Disruption> {
+    let table = top.table(cx, "disruption", &keys::DISRUPTION)?;
+    let (message, help) = match (table.get("max_unavailable"), table.get("min_available")) {
+        _ if kind != Kind::Service => {
+            ("only a service can have [disruption]", "remove the [disruption] table")
+        }
+        (Some(_), None) => {
+            return amount(cx, &table, "max_unavailable").map(Disruption::MaxUnavailable);
+        }
+        (None, Some(_)) => {
+            return amount(cx, &table, "min_available").map(Disruption::MinAvailable);
+        }
+        _ => (
+            "[disruption] needs exactly one of `max_unavailable` and `min_available`",
+            "for example: max_unavailable = 1",
+        ),
+    };
+    cx.error_help(table.span.clone(), message, help);
+    None
 }
 
 fn amount(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &str) -> Option<Amount> {

@@ -257,7 +257,7 @@ fn foreign<'a>(policy: &Object<'_>, namespace: &'a str) -> Option<&'a str> {
     (namespace != policy.namespace).then_some(namespace)
 }
 
-fn is_empty(selector: &Node) -> bool {
+pub(super) fn is_empty(selector: &Node) -> bool {
     texts(selector.get("matchLabels")).is_empty()
         && selector.items_at("matchExpressions").is_empty()
 }

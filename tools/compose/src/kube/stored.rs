@@ -5,15 +5,22 @@ use std::path::{Path, PathBuf};
 
 use compact::BTreeMap;
 
-use super::{Cx, Object, claims, policies, routes};
+use super::{Cx, Object, claims, disruption, policies, routes};
 use crate::yaml::{self, At, Node, Value};
 use crate::{Error, Note, Request, Source, ValueObject, app, values};
 
 /// In place of a file's name, in the positions of stored objects.
 const FILE: &str = "(deployed object)";
 /// Besides workloads and routes, the kinds that shape a spec.
-const KINDS: [&str; 6] =
-    ["ConfigMap", "Secret", "Service", "HorizontalPodAutoscaler", policies::KIND, claims::CLAIM];
+const KINDS: [&str; 7] = [
+    "ConfigMap",
+    "Secret",
+    "Service",
+    "HorizontalPodAutoscaler",
+    disruption::KIND,
+    policies::KIND,
+    claims::CLAIM,
+];
 const GLOBAL_KINDS: [&str; 3] = ["Namespace", "PriorityClass", claims::VOLUME];
 
 /// One object of a manifest.

@@ -285,7 +285,7 @@ pub(super) const LOCAL_KEYS: &[(&str, &str)] = &[
         "spec",
         "kind replicas completions parallelism retries no_retry deadline schedule zone \
          overlap catch_up splay limits share_pid fs_group sysctls hosts hostname domainname \
-         drain publish service lan allow volume container scale place update partition",
+         drain publish service lan allow volume container scale place update disruption partition",
     ),
     (
         "container",
@@ -319,6 +319,7 @@ pub(super) const LOCAL_KEYS: &[(&str, &str)] = &[
     ("metric", "http name target"),
     ("update", "max_unavailable max_surge watch ready_within on_failure canary"),
     ("canary", "replicas bake"),
+    ("disruption", "max_unavailable min_available"),
     ("partition", "replace_after reset_after duplicates minority reconcile"),
 ];
 
