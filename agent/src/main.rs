@@ -274,7 +274,8 @@ fn init(config: PathBuf, namespace: bool) -> ExitCode {
         agent,
         node_config: Some(config),
         grace_ms: 5_000,
-        // Development flocks should stop quickly.
+        // The agent extends it by its pods' grace periods. Half of it is for moving pods, for which
+        // a development flock should not wait long.
         drain_ms: if namespace { 5_000 } else { 30_000 },
         first_message_ms: (!namespace).then_some(120_000),
     }))

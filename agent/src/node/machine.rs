@@ -238,6 +238,7 @@ impl Machine {
         record.image = facts.image.clone();
         record.booted_ms = facts.booted_ms;
         record.availability = self.availability.clone().unwrap_or_default();
+        record.auto_rebalance = config.auto_rebalance;
         record.stays = self.shutdown.stays();
         record.phase = self.supervisor.phase.clone();
         record.kernel_confirmed = self.kernel_confirmed;
@@ -342,13 +343,18 @@ impl Machine {
                 };
                 out.republish();
             }
-            ToAgent::Drain { within_ms, power } => {
-                let (action, within_ms) = (power.name(), u64::from(within_ms));
-                out.event("machine", Event::ShutdownStarted { action, within_ms });
+            ToAgent::Drain { within_ms: offered_ms, power, by_button } => {
+                let grace_ms = pods.shutdown_ms(cluster);
+                let needed_ms = shutdown::drain_ms(u64::from(offered_ms) / 2, grace_ms);
+                let limit_s = cluster.config.power_button_seconds.filter(|_| by_button);
+                let within_ms = needed_ms.min(limit_s.unwrap_or(u64::MAX).saturating_mul(1000));
+                let total_ms = u128::from(within_ms) + LEAVE_TIME.as_millis();
+                let total_ms = u32::try_from(total_ms).unwrap_or(u32::MAX);
+                self.supervisor.send(&ToInit::Extend { within_ms: total_ms });
+                out.event("machine", Event::ShutdownStarted { action: power.name(), within_ms });
                 // PID 1 has accepted the request. Its callers are answered now, because an
                 // idle machine is off before their wait for a refusal would time out.
                 self.supervisor.waiters.clear();
-                let grace_ms = pods.longest_grace_ms(cluster);
                 out.push(Effect::Shutdown(shutdown::Input::Drain { within_ms, grace_ms }));
             }
             ToAgent::Refused { reason } => {
@@ -392,8 +398,8 @@ impl Machine {
             None => {}
             Some(false) => quit_leaving_pods(out),
             Some(true) => {
-                let grace_ms = pods.longest_grace_ms(cluster);
-                let within_ms = shutdown::drain_ms(grace_ms);
+                let grace_ms = pods.shutdown_ms(cluster);
+                let within_ms = shutdown::drain_ms(shutdown::MOVE_MS, grace_ms);
                 out.event("machine", Event::SystemdStopping { within_ms });
                 if let Some(service) = &self.supervisor.service {
                     let within = Duration::from_millis(within_ms) + LEAVE_TIME;

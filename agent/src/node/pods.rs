@@ -11,6 +11,7 @@ mod peers;
 pub(super) mod recovery;
 pub(super) mod sessions;
 mod shims;
+mod shutdown;
 mod storage;
 pub(super) mod values;
 pub(super) mod writers;
@@ -39,9 +40,6 @@ use super::outbox::Output;
 use super::{Cluster, Error, Network, Outbox};
 use crate::events::About;
 
-/// The grace period of a pod whose spec is gone.
-const DEFAULT_GRACE_MS: u64 = 10_000;
-
 pub(crate) struct LocalPod {
     pub(super) checkpoint: PodCheckpoint,
     pub(super) ready: bool,
@@ -62,8 +60,8 @@ pub(crate) struct LocalPod {
     /// The IO of one of its volumes hangs, so it is not ready whatever its probes say.
     is_stuck: bool,
     pub(super) is_stopping: bool,
-    /// At a shutdown, the claims that stop before it, and the time by which it must have stopped.
-    stops_after: Option<(Vec<String>, u64)>,
+    /// Its part in the machine's shutdown.
+    last_stop: Option<Box<shutdown::LastStop>>,
 }
 
 /// What a new pod mounts besides its images and the volumes on this node's disk.
@@ -89,7 +87,7 @@ impl LocalPod {
             storage_check_us: Some(0),
             is_stuck: false,
             is_stopping: false,
-            stops_after: None,
+            last_stop: None,
         }
     }
 
@@ -105,11 +103,6 @@ impl LocalPod {
 
     pub(super) fn has_shim(&self) -> bool {
         self.shim.is_some()
-    }
-
-    fn grace_ms(&self, cluster: &Cluster) -> u64 {
-        let spec = cluster.sched.spec_of(&self.record().namespace, &self.record().app);
-        spec.map_or(DEFAULT_GRACE_MS, |spec| spec.grace_ms())
     }
 }
 
@@ -285,13 +278,7 @@ impl LocalPods {
     /// Ends a pod's connection draining if it has no inbound connections. Without cgroups its
     /// processes cannot be found, and it counts as idle.
     pub(super) fn check_idle(&mut self, claim: String, out: &mut Outbox) {
-        if let Some(pod) = self.get(&claim)
-            && let Some((dependents, end_us)) = &pod.stops_after
-        {
-            if !dependents.iter().any(|other| self.get(other).is_some_and(LocalPod::has_shim)) {
-                let left_ms = end_us.saturating_sub(self.clock.now_us()) / 1000;
-                self.stop(claim, left_ms, (0, 0), out);
-            }
+        if self.awaits_dependents(&claim, out) {
             return;
         }
         let pid = self.host.pod_cgroup(&claim).and_then(|cgroup| first_pid(&cgroup));
@@ -345,10 +332,6 @@ impl LocalPods {
         cluster.drained_spec(&record.namespace, &record.app).map_or(0, |spec| spec.drain_ms)
     }
 
-    pub(super) fn longest_grace_ms(&self, cluster: &Cluster) -> u64 {
-        self.pods.values().map(|pod| pod.grace_ms(cluster)).max().unwrap_or(0)
-    }
-
     /// Stops a pod, after it has drained its connections for up to `drain_ms`. Other nodes learn
     /// of that `lag_us` later than in a small flock.
     pub(super) fn stop(
@@ -361,29 +344,6 @@ impl LocalPods {
         self.reconciler.lag_us = lag_us;
         self.pods.get_mut(&claim).into_iter().for_each(|pod| pod.is_stopping = true);
         self.step(Input::Stop { claim, grace_ms, drain_ms }, out);
-    }
-
-    /// Stops all pods within `grace_ms_max`. Those that others depend on wait for them, for up to
-    /// half of that time.
-    pub(super) fn stop_all(&mut self, grace_ms_max: u64, cluster: &Cluster, out: &mut Outbox) {
-        out.event("machine", Event::PodsStopping { pods: self.count() });
-        let end_us = self.clock.now_us() + grace_ms_max * 1000;
-        let depends = |pod: &sched::ClaimRecord, on: &sched::ClaimRecord| {
-            let spec = cluster.sched.spec_of(&pod.namespace, &pod.app);
-            pod.namespace == on.namespace && spec.is_some_and(|spec| spec.before.contains(&on.app))
-        };
-        let stops = self.iter().map(|(claim, pod)| {
-            let others = self.iter().filter(|(_, other)| depends(other.record(), pod.record()));
-            let dependents: Vec<String> = others.map(|(claim, _)| claim.clone()).collect();
-            (claim.clone(), pod.grace_ms(cluster), dependents)
-        });
-        for (claim, grace_ms, dependents) in stops.collect::<Vec<_>>() {
-            let wait_ms = if dependents.is_empty() { 0 } else { grace_ms_max / 2 };
-            if let Some(pod) = self.pods.get_mut(&claim).filter(|_| wait_ms > 0) {
-                pod.stops_after = Some((dependents, end_us));
-            }
-            self.stop(claim, grace_ms.min(grace_ms_max - wait_ms), (wait_ms, 0), out);
-        }
     }
 
     pub(super) fn fail_all(&mut self, reason: &str, out: &mut Outbox) {

@@ -18,12 +18,14 @@ pub const LEAVE_US_MAX: u64 = 1_500_000;
 /// The part of a drain's time reserved for the steps after the last pod.
 const AFTER_MS: u64 = 2_000;
 /// How long pods may take to start elsewhere before the rest is stopped.
-const MOVE_MS: u64 = 15_000;
+pub const MOVE_MS: u64 = 15_000;
+/// The time for that if a timeout does not cover the grace periods.
+const MOVE_MS_MIN: u64 = 2_500;
 
-/// The default drain timeout, given the longest grace period of a pod.
+/// The drain timeout that leaves the pods `move_ms` to move, and then `grace_ms` to stop.
 #[must_use]
-pub fn drain_ms(grace_ms: u64) -> u64 {
-    MOVE_MS + grace_ms + AFTER_MS
+pub fn drain_ms(move_ms: u64, grace_ms: u64) -> u64 {
+    move_ms.clamp(MOVE_MS_MIN, MOVE_MS) + grace_ms + AFTER_MS
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +42,7 @@ pub enum Input {
     Drain {
         /// Milliseconds from now.
         within_ms: u64,
-        /// The longest grace of a pod here, in milliseconds.
+        /// How long the pods here may need to stop, in milliseconds.
         grace_ms: u64,
     },
     /// The agent is asked to exit.
@@ -63,7 +65,7 @@ pub enum Action {
     Move,
     /// Stop every pod; start none any more.
     Stop {
-        /// The longest grace period.
+        /// The time that is left for it.
         grace_ms: u64,
     },
     /// Tell the flock that the pods stay while the agent is away.
@@ -140,11 +142,10 @@ impl Shutdown {
             (Input::Drain { within_ms, grace_ms }, State::Serving) => {
                 self.purpose = Purpose::Power;
                 let end_us = now_us + within_ms * 1000;
-                // Pods that cannot move get their grace period, but moving gets at least half of a
-                // short timeout.
-                let move_ms = MOVE_MS.min(within_ms / 2);
-                let kept_ms = (grace_ms + AFTER_MS).min(within_ms - move_ms);
-                self.state = State::Moving { stop_us: end_us - kept_ms * 1000, end_us };
+                // A short timeout costs the time for moving first: a killed pod may lose data.
+                let spare_ms = within_ms.saturating_sub(grace_ms + AFTER_MS);
+                let move_ms = spare_ms.max(MOVE_MS_MIN.min(within_ms / 2));
+                self.state = State::Moving { stop_us: now_us + move_ms * 1000, end_us };
                 out.push(Action::Move);
             }
             (Input::Quit, State::Serving) => {
@@ -266,12 +267,15 @@ mod tests {
     }
 
     #[test]
-    fn a_short_drain_still_moves_for_half_of_it() {
+    fn a_short_drain_shortens_the_move_before_the_grace_period() {
+        let mut shutdown = Shutdown::default();
+        step(&mut shutdown, 0, Input::Drain { within_ms: 30_000, grace_ms: 24_000 });
+        assert_eq!(seen(&mut shutdown, 4 * S, 1), [Action::Stop { grace_ms: 25_000 }]);
         let mut shutdown = Shutdown::default();
         step(&mut shutdown, 0, Input::Drain { within_ms: 4_000, grace_ms: 60_000 });
         assert_eq!(shutdown.next_deadline(), Some(2 * S));
         // With the default timeout, every pod gets its full grace period.
-        let long = Input::Drain { within_ms: drain_ms(300_000), grace_ms: 300_000 };
+        let long = Input::Drain { within_ms: drain_ms(MOVE_MS, 300_000), grace_ms: 300_000 };
         let mut shutdown = Shutdown::default();
         step(&mut shutdown, 0, long);
         assert_eq!(seen(&mut shutdown, 14 * S, 1), []);

@@ -38,6 +38,8 @@ pub(crate) enum Input {
     Received(ToInit),
     /// A shutdown request and its source.
     Stop(Power, &'static str),
+    /// A request to power off, from a source that may cut the power soon.
+    Button(&'static str),
     /// The result of loading a kernel.
     Loaded(Result<(), LoadError>),
     /// The fault of this phase has cleared.
@@ -79,7 +81,7 @@ pub(crate) enum Output {
 /// The settings that differ between a machine and a PID namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// How long the agent may take to stop all pods.
+    /// How long the agent may take to stop all pods, unless it asks for more.
     pub(crate) drain_ms: u64,
     /// How long the agent may take to exit after SIGTERM.
     pub(crate) grace_ms: u64,
@@ -107,6 +109,10 @@ pub(crate) struct Core {
     faults: Vec<String>,
     /// The drain deadline.
     drain_until_ms: Option<u64>,
+    /// The agent has had its one extension of that deadline.
+    is_extended: bool,
+    /// A request has come as [`Input::Button`].
+    by_button: bool,
     /// The time at which SIGKILL follows SIGTERM.
     force_at_ms: Option<u64>,
 }
@@ -126,6 +132,8 @@ impl Core {
             why: "",
             faults,
             drain_until_ms: None,
+            is_extended: false,
+            by_button: false,
             force_at_ms: None,
         }
     }
@@ -180,6 +188,10 @@ impl Core {
             Input::AgentEnded(how) => self.agent_gone(now_ms, &how, out),
             Input::Received(message) => self.on_message(now_ms, message, out),
             Input::Stop(power, why) => self.shutdown(now_ms, power, why, out),
+            Input::Button(why) => {
+                self.by_button = true;
+                self.shutdown(now_ms, Power::Off, why, out);
+            }
             Input::Loaded(result) => self.loaded(now_ms, result, out),
             Input::Recovered(phase) => {
                 let prefix = format!("{}: ", phase.name());
@@ -258,6 +270,7 @@ impl Core {
         match message {
             ToInit::Alive => {}
             ToInit::Ready => self.feed(now_ms, Event::AgentUp, out),
+            ToInit::Extend { within_ms } => self.extend_drain(now_ms + u64::from(within_ms), out),
             ToInit::Drained => {
                 if self.phase() == Phase::Draining && self.drain_until_ms.take().is_some() {
                     self.end_agent(now_ms, out);
@@ -356,12 +369,27 @@ impl Core {
     fn drain(&mut self, now_ms: u64, out: &mut Vec<Output>) {
         if self.supervisor.has_sent() && self.supervisor.mode() == AgentMode::Full {
             let within_ms = u32::try_from(self.settings.drain_ms).unwrap_or(u32::MAX);
-            let power = self.machine.power();
-            out.push(Output::Send(ToAgent::Drain { within_ms, power }));
+            let (power, by_button) = (self.machine.power(), self.by_button);
+            out.push(Output::Send(ToAgent::Drain { within_ms, power, by_button }));
             self.drain_until_ms = Some(now_ms + self.settings.drain_ms);
         } else {
             self.end_agent(now_ms, out);
         }
+    }
+
+    /// Only the agent knows its pods' grace periods. If it hangs meanwhile, it is still killed for
+    /// its missing heartbeats, and the shutdown goes on.
+    fn extend_drain(&mut self, until_ms: u64, out: &mut Vec<Output>) {
+        let Some(old_ms) = self.drain_until_ms else { return };
+        if std::mem::replace(&mut self.is_extended, true) || until_ms <= old_ms {
+            return;
+        }
+        self.drain_until_ms = Some(until_ms);
+        self.machine.extend((until_ms - old_ms).saturating_mul(1000));
+        let more_s = (until_ms - old_ms).div_ceil(1000);
+        out.push(Output::Log(format!(
+            "drain: the pods' grace periods allow {more_s} s more; a second request kills them now"
+        )));
     }
 
     fn end_agent(&mut self, now_ms: u64, out: &mut Vec<Output>) {

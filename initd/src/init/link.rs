@@ -1,8 +1,9 @@
 //! The protocol between PID 1 and the agent: one short text message per packet, over a socket pair.
 //!
 //! ```text
-//! agent ─▶ PID 1   alive · ready · drained · power off|reboot|halt · kexec DIR · kept · retry
-//! PID 1 ─▶ agent   phase NAME [REASON] · drain MS off|reboot|halt|kexec · refused REASON
+//! agent ─▶ PID 1   alive · ready · extend MS · drained · power off|reboot|halt · kexec DIR
+//!                  kept · retry
+//! PID 1 ─▶ agent   phase NAME [REASON] · drain MS off|reboot|halt|kexec [button] · refused REASON
 //! ```
 //!
 //! The socket is `SOCK_SEQPACKET`, so packets stay whole and ordered, and each side sees the other
@@ -40,6 +41,8 @@ pub enum ToInit {
     Alive,
     /// The node is up: gossip runs, the API listens.
     Ready,
+    /// The answer to [`ToAgent::Drain`]: the pods need this long from now. It counts once.
+    Extend { within_ms: u32 },
     /// No pod runs any more.
     Drained,
     /// Shut the machine down in this way. [`Power::Kexec`] is not allowed, as it needs a directory.
@@ -62,13 +65,19 @@ pub enum ToAgent {
         /// One line; empty if the machine is healthy.
         reason: String,
     },
-    /// Stop all pods within this time, then send [`ToInit::Drained`]. Sent at most once to each
-    /// agent.
-    Drain { within_ms: u32, power: Power },
+    /// Stop all pods, then send [`ToInit::Drained`]. Sent at most once to each agent.
+    Drain {
+        /// The timeout, unless the agent sends [`ToInit::Extend`].
+        within_ms: u32,
+        power: Power,
+        /// The power button or SIGPWR asks, so the power may be cut soon.
+        by_button: bool,
+    },
     /// The last [`ToInit::Power`] or [`ToInit::Kexec`] was rejected, and nothing has changed.
     Refused { reason: String },
 }
 
+const BY_BUTTON: &str = " button";
 const FOREIGN: &str = "internal message between the agent and the node's init process";
 
 fn bad(why: &'static str) -> Error {
@@ -109,6 +118,10 @@ impl ToInit {
         match word {
             "alive" => alone(rest, Self::Alive),
             "ready" => alone(rest, Self::Ready),
+            "extend" => match rest.parse() {
+                Ok(within_ms) => Ok(Self::Extend { within_ms }),
+                Err(_) => Err(bad("expected a timeout in milliseconds after `extend`")),
+            },
             "drained" => alone(rest, Self::Drained),
             "kept" => alone(rest, Self::Kept),
             "retry" => alone(rest, Self::Retry),
@@ -128,6 +141,7 @@ impl fmt::Display for ToInit {
         match self {
             Self::Alive => f.write_str("alive"),
             Self::Ready => f.write_str("ready"),
+            Self::Extend { within_ms } => write!(f, "extend {within_ms}"),
             Self::Drained => f.write_str("drained"),
             Self::Power(power) => write!(f, "power {}", power.word()),
             Self::Kexec(dir) => write!(f, "kexec {}", dir.display()),
@@ -157,8 +171,10 @@ impl ToAgent {
                 let within_ms = ms
                     .parse()
                     .map_err(|_| bad("expected a timeout in milliseconds after `drain`"))?;
+                let (power, by_button) =
+                    power.strip_suffix(BY_BUTTON).map_or((power, false), |power| (power, true));
                 let power = Power::by_word(power).ok_or_else(|| bad("unknown power action"))?;
-                Ok(Self::Drain { within_ms, power })
+                Ok(Self::Drain { within_ms, power, by_button })
             }
             "refused" => Ok(Self::Refused { reason: reason_line(rest) }),
             _ => Err(bad("unknown message type")),
@@ -173,7 +189,10 @@ impl fmt::Display for ToAgent {
                 "" => write!(f, "phase {}", phase.name()),
                 reason => write!(f, "phase {} {reason}", phase.name()),
             },
-            Self::Drain { within_ms, power } => write!(f, "drain {within_ms} {}", power.word()),
+            Self::Drain { within_ms, power, by_button } => {
+                let button = if *by_button { BY_BUTTON } else { "" };
+                write!(f, "drain {within_ms} {}{button}", power.word())
+            }
             Self::Refused { reason } => write!(f, "refused {}", reason_line(reason)),
         }
     }

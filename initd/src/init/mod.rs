@@ -36,7 +36,7 @@ pub struct Config {
     pub node_config: Option<PathBuf>,
     /// How long the agent may take to exit after SIGTERM.
     pub grace_ms: u32,
-    /// How long the agent may take to stop all pods before that.
+    /// How long the agent may take to stop all pods before that, unless it asks for more.
     pub drain_ms: u32,
     /// A new agent that sends no message within this time counts as hung; `None` disables the
     /// timeout.

@@ -122,7 +122,7 @@ impl<'a> Shell<'a> {
         while let Ok(1) = rustix::io::read(&self.signals, &mut byte) {
             stops.extend(match i32::from(byte[0]) {
                 libc::SIGTERM => Some(Input::Stop(Power::Off, "SIGTERM")),
-                libc::SIGPWR => Some(Input::Stop(Power::Off, "SIGPWR")),
+                libc::SIGPWR => Some(Input::Button("SIGPWR")),
                 libc::SIGINT => Some(Input::Stop(Power::Reboot, "SIGINT")),
                 _ => None,
             });

@@ -104,7 +104,7 @@ impl BootState {
             }
         }
         if self.button.as_ref().is_some_and(Button::pressed) {
-            inputs.push_back(Input::Stop(Power::Off, "the power button was pressed"));
+            inputs.push_back(Input::Button("the power button was pressed"));
         }
     }
 

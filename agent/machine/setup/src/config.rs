@@ -74,6 +74,16 @@ pub struct NodeFile {
     /// How much the agent and the ingress log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_level: Option<LogLevel>,
+    /// The longest shutdown after the power button. Default: what the pods' grace periods need.
+    #[serde(default, deserialize_with = "units::seconds", skip_serializing_if = "Option::is_none")]
+    pub power_button_seconds: Option<u64>,
+    /// Also move replicas with volumes, and for soft spreads, when an app's spread is broken.
+    #[serde(
+        default,
+        deserialize_with = "units::truth",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub auto_rebalance: bool,
     /// What one half of an evenly split flock pings; the default gateway where absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiebreakers: Option<Vec<Tiebreaker>>,
@@ -110,6 +120,8 @@ impl Default for NodeFile {
             remote_settings: None,
             remote_debug: None,
             log_level: None,
+            power_button_seconds: None,
+            auto_rebalance: false,
             credentials: default_credentials(),
             state: default_state(),
             run: default_run(),
@@ -149,6 +161,8 @@ pub struct NodeConfig {
     pub discover: Discover,
     pub tiebreakers: Vec<Tiebreaker>,
     pub log_level: LogLevel,
+    pub power_button_seconds: Option<u64>,
+    pub auto_rebalance: bool,
     /// The directory with this node's credentials.
     pub credentials: PathBuf,
     /// Persistent state.
@@ -435,6 +449,8 @@ impl NodeFile {
             discover: self.discover.or(boot.discover).unwrap_or_default(),
             tiebreakers: self.tiebreakers.clone().unwrap_or_else(|| vec![Tiebreaker::Gateway]),
             log_level: self.log_level.unwrap_or_default(),
+            power_button_seconds: self.power_button_seconds,
+            auto_rebalance: self.auto_rebalance,
             credentials: self.credentials.clone(),
             state: self.state.clone(),
             run: self.run.clone(),
@@ -457,6 +473,8 @@ impl NodeConfig {
     pub fn update(&mut self, file: NodeFile) {
         self.tiebreakers = file.tiebreakers.unwrap_or_else(|| vec![Tiebreaker::Gateway]);
         self.log_level = file.log_level.unwrap_or_default();
+        self.power_button_seconds = file.power_button_seconds;
+        self.auto_rebalance = file.auto_rebalance;
         (self.capacity, self.images) = (file.capacity, file.images);
         (self.registry, self.grants, self.bgp) = (file.registry, file.grants, file.bgp);
     }

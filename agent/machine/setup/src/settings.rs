@@ -22,7 +22,8 @@ pub enum Shape {
 }
 
 /// The keys, without those of grants and sysctls.
-const KEYS: [(&str, Shape); 14] = [
+const KEYS: [(&str, Shape); 16] = [
+    ("auto_rebalance", Shape::Scalar),
     ("bgp.asn", Shape::Scalar),
     ("bgp.peer_asn", Shape::Scalar),
     ("bgp.peers", Shape::List),
@@ -34,6 +35,7 @@ const KEYS: [(&str, Shape); 14] = [
     ("images.max_mib", Shape::Scalar),
     ("images.second_copies", Shape::Scalar),
     ("log_level", Shape::Text),
+    ("power_button_seconds", Shape::Scalar),
     ("registry.proxy", Shape::Text),
     ("registry.no_proxy", Shape::List),
     ("tiebreakers", Shape::List),
@@ -259,6 +261,8 @@ mod tests {
             ("remote_settings = true", "no node setting"),
             ("sysctl = { 'vm.//.x' = 1 }", "no node setting"),
             ("log_level = 'loud'", "expected one of `error`, `warn`, `info`, `debug`"),
+            ("power_button_seconds = 0", "leave the key out for no limit"),
+            ("auto_rebalance = 'often'", "expected true or false"),
             ("capacity.cpu = 'many'", "invalid value of capacity.cpu"),
             ("registry.proxy = 'socks5://a:1'", "invalid value of registry.proxy"),
             ("grants.devices.kvm = ['/etc/shadow']", "not a path below /dev"),

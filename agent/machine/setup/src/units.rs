@@ -63,6 +63,18 @@ pub(crate) fn hours<'de, D: Deserializer<'de>>(value: D) -> Result<u64, D::Error
     })
 }
 
+/// Rounds up to whole seconds. 0 is refused, because it could be meant as "no limit".
+pub(crate) fn seconds<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
+    let seconds = read(value, |text| match text.parse() {
+        Ok(seconds) => Ok(seconds),
+        Err(_) => units::duration_ms(text).map(|ms| ms.div_ceil(1000)),
+    })?;
+    if seconds == 0 {
+        return Err(D::Error::custom("expected at least 1 s; leave the key out for no limit"));
+    }
+    Ok(Some(seconds))
+}
+
 pub(crate) fn cpus<'de, D: Deserializer<'de>>(value: D) -> Result<Option<f64>, D::Error> {
     read(value, |text| {
         // The cast is exact below 2^53.

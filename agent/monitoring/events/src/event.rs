@@ -180,9 +180,11 @@ Event, EventReason, Type;
     /// A liveness or startup probe failed. The restart policy applies.
     ContainerUnhealthy: Warning { container: String, error: String }
         = "stopping the unhealthy container {container}: {error}; its restart policy applies";
-    /// A container ignored its stop signal for the whole grace period.
-    ContainerStopTimeout: Warning { container: String, signal: Signal, grace_ms: u32 }
-        = "container {container} {timeout}", timeout = stop_timeout(*signal, *grace_ms);
+    /// A container ignored its stop signal for the whole grace period, or until the time that the
+    /// node `setting` allows a shutdown was over.
+    ContainerStopTimeout: Warning {
+        container: String, signal: Signal, grace_ms: u32, setting: Option<&'static str>
+    } = "container {container} {timeout}", timeout = stop_timeout(*signal, *grace_ms, *setting);
     /// A container's writable layer, volume or process limit is used up. Raise the limit.
     ResourceLimitReached: Warning { container: String, usage: String }
         = "limit reached: {usage}; raise the limit if the container needs more";

@@ -86,7 +86,7 @@ impl Display for Termination {
             f.write_str(": out of memory (OOM); raise `memory` or reduce its memory use")?;
         }
         if let Some((signal, grace_ms)) = self.ignored_stop {
-            write!(f, "; it {}", stop_timeout(signal, grace_ms))?;
+            write!(f, "; it {}", stop_timeout(signal, grace_ms, None))?;
         }
         if self.left_processes {
             f.write_str(
@@ -100,14 +100,20 @@ impl Display for Termination {
 }
 
 /// The rest of a sentence about a container that ignored its stop signal.
-pub(crate) fn stop_timeout(signal: Signal, grace_ms: u32) -> impl Display {
+pub(crate) fn stop_timeout(signal: Signal, grace_ms: u32, setting: Option<&str>) -> impl Display {
     fmt::from_fn(move |f| {
-        write!(
-            f,
-            "did not exit within {} of {signal} and is killed: handle that signal in the \
-             program, or set another signal or grace period in `stop`",
-            seconds(grace_ms)
-        )
+        write!(f, "did not exit within {} of {signal} and is killed", seconds(grace_ms))?;
+        match setting {
+            Some(setting) => write!(
+                f,
+                " early, because the node setting `{setting}` limits this shutdown: raise it with \
+                 `quelea node set`"
+            ),
+            None => f.write_str(
+                ": handle that signal in the program, or set another signal or grace period in \
+                 `stop`",
+            ),
+        }
     })
 }
 

@@ -238,11 +238,17 @@ impl LocalPods {
         remark: Remark,
         out: &mut Outbox,
     ) {
+        let is_cut_short = self.get(claim).is_some_and(|pod| pod.is_cut_short(container));
         match (remark, self.container(claim, container)) {
             (Remark::IgnoredStopSignal { signal, grace_ms }, Some(info)) => {
                 let (container, signal) = (container.to_owned(), named_signal(signal));
-                info.pending.ignored_stop = Some((signal, grace_ms));
-                out.event(about, Event::ContainerStopTimeout { container, signal, grace_ms });
+                info.pending.ignored_stop = (!is_cut_short).then_some((signal, grace_ms));
+                // No other shutdown has a limit.
+                let setting = is_cut_short.then_some("power_button_seconds");
+                out.event(
+                    about,
+                    Event::ContainerStopTimeout { container, signal, grace_ms, setting },
+                );
             }
             (Remark::LeftProcesses, Some(info)) => {
                 (info.left_processes, info.pending.left_processes) = (true, true);

@@ -1,5 +1,7 @@
 //! PID 1, cordon and drain, maintenance and shutdown.
 
+use containers::shim::Remark;
+use containers::shim::fake::{Reply, Request};
 use initd::init::link::{ToAgent, ToInit};
 use initd::machine::Power;
 use initd::machine::phase::Phase;
@@ -69,7 +71,11 @@ fn an_operator_ends_the_machine_by_its_pid_1() {
 
     let mut refused = rig.command(RequestPower { power: "off".into() }).unwrap();
     assert_eq!(refused.try_recv(), Err(TryRecvError::Empty));
-    rig.init.as_mut().unwrap().send(&ToAgent::Drain { within_ms: 60_000, power: Power::Off });
+    rig.init.as_mut().unwrap().send(&ToAgent::Drain {
+        within_ms: 60_000,
+        power: Power::Off,
+        by_button: false,
+    });
     rig.until("there is none", |_| refused.try_recv() == Err(TryRecvError::Closed));
     let (status, words) =
         rig.command(RequestPower { power: "off".into() }).map_err(refusal).unwrap_err();
@@ -80,12 +86,87 @@ fn an_operator_ends_the_machine_by_its_pid_1() {
 fn pods_end_before_the_machine_does() {
     let mut rig = with_init();
     rig.up(&spec("web", "replicas = 2"), 2);
-    rig.init.as_mut().unwrap().send(&ToAgent::Drain { within_ms: 60_000, power: Power::Off });
+    rig.init.as_mut().unwrap().send(&ToAgent::Drain {
+        within_ms: 60_000,
+        power: Power::Off,
+        by_button: false,
+    });
     rig.until("it says that nothing runs", |rig| told(rig).contains(&ToInit::Drained));
     assert!(rig.machine.pods.is_empty());
-    assert!(rig.events().contains("for power-off in at most 60000 ms"));
+    assert!(rig.events().contains("for power-off in at most"));
     rig.run(&spec("kv", "")).unwrap();
     assert!(rig.machine.pods.is_empty(), "nobody would stop it");
+}
+
+/// Begins a shutdown in which no pod ends by itself. Returns the time that PID 1 is asked for.
+fn shut_down(rig: &mut Rig, by_button: bool) -> u32 {
+    rig.machine.by_hand = true;
+    let drain = ToAgent::Drain { within_ms: 30_000, power: Power::Off, by_button };
+    rig.init.as_mut().unwrap().send(&drain);
+    let mut asked_ms = 0;
+    rig.until("it asks for time", |rig| {
+        for message in told(rig) {
+            if let ToInit::Extend { within_ms } = message {
+                asked_ms = within_ms;
+            }
+        }
+        asked_ms > 0
+    });
+    asked_ms
+}
+
+/// Waits until a pod's shim is told to stop. Returns what replaces its containers' grace periods.
+fn stop_request(rig: &mut Rig, pod: &str) -> Option<u32> {
+    rig.until("it is stopped", |rig| !rig.pod(pod).asked.is_empty());
+    let Request::Stop { grace_ms } = rig.pod(pod).asked[0].0 else { panic!("no stop") };
+    grace_ms
+}
+
+#[test]
+fn a_shutdown_has_time_for_each_drain_sidecar_and_dependent() {
+    let config = "power_button_seconds = 20";
+    let mut rig = Rig::with(&Options { init: true, config, ..Options::default() });
+    rig.up(&(spec("db", "drain = '1m'") + "stop = { grace = '10m' }"), 1);
+    let sidecar = "[[container]]\nname = 's'\nimage = 'web:1'\nrole = 'sidecar'";
+    let web = spec("web", "drain = '2m'\nbefore = ['db']");
+    rig.up(&format!("{web}stop = {{ grace = '3m' }}\n{sidecar}\nstop = {{ grace = '4m' }}"), 2);
+    let asked_s = shut_down(&mut rig, false) / 1000;
+    assert!((20 * 60 + 15..21 * 60).contains(&asked_s), "{asked_s}");
+    let is_ready = |rig: &Rig, app| rig.pods().iter().any(|it| it.name.contains(app) && it.ready);
+    rig.until("web is withdrawn", |rig| !is_ready(rig, "web"));
+    assert!(rig.pod("web.0").asked.is_empty(), "it drains first");
+    assert_eq!(stop_request(&mut rig, "web.0"), None);
+    assert!(is_ready(&rig, "db") && rig.pod("db.0").asked.is_empty());
+    rig.pod("web.0").end(0);
+    assert_eq!(stop_request(&mut rig, "db.0"), None);
+    assert!(!is_ready(&rig, "db"));
+}
+
+#[test]
+fn a_limit_for_the_power_button_is_blamed_for_the_pods_that_it_cuts_short() {
+    let config = "power_button_seconds = '1m'";
+    let mut rig = Rig::with(&Options { init: true, config, ..Options::default() });
+    rig.up(&(spec("db", "") + "stop = { grace = '10m' }"), 1);
+    rig.up(&spec("web", ""), 2);
+    assert!((60_000..70_000).contains(&shut_down(&mut rig, true)));
+    assert!(stop_request(&mut rig, "db.0").is_some_and(|ms| (50_000..60_000).contains(&ms)));
+    assert_eq!(stop_request(&mut rig, "web.0"), None);
+    for (pod, advice) in [("db.0", "`power_button_seconds`"), ("web.0", "grace period in `stop`")] {
+        assert!(!rig.events().contains(advice));
+        let remark = Remark::IgnoredStopSignal { signal: 15, grace_ms: 1 };
+        rig.pod(pod).say(Reply::Remark { container: "main".into(), remark });
+        rig.pod(pod).end(1);
+        rig.until("it has ended", |rig| rig.pods().iter().all(|it| !it.name.contains(pod)));
+        assert!(rig.events().contains(advice), "{}", rig.events());
+    }
+}
+
+#[test]
+fn the_record_has_auto_rebalance() {
+    for (config, wanted) in [("", false), ("auto_rebalance = true", true)] {
+        let rig = Rig::with(&Options { config, ..Options::default() });
+        assert_eq!(rig.cluster().nodes["n1"].auto_rebalance, wanted);
+    }
 }
 
 #[test]

@@ -457,6 +457,8 @@ impl Pods {
             out.push(Action::Observe { claim, observed: PodObservation::Gone });
             return;
         };
+        let look_us = now_us.saturating_add(DRAIN_PROPAGATION_US + self.lag_us);
+        let until_us = look_us.saturating_add(drain_ms.saturating_mul(1000));
         match pod.phase {
             Phase::Fetching => {
                 pod.stop = Some(grace_ms);
@@ -466,13 +468,15 @@ impl Pods {
             Phase::Preparing => pod.stop = Some(grace_ms),
             Phase::Up if drain_ms > 0 => {
                 pod.stop = Some(grace_ms);
-                let look_us = now_us.saturating_add(DRAIN_PROPAGATION_US + self.lag_us);
-                let until_us = look_us.saturating_add(drain_ms.saturating_mul(1000));
                 pod.phase = Phase::Draining { look_us, until_us };
             }
-            // A repeated stop does not interrupt the drain, unless no replica would take over any
-            // more.
-            Phase::Draining { .. } if drain_ms > 0 => {}
+            // A repeated stop can shorten the drain, but interrupts it only if no replica would
+            // take over any more.
+            Phase::Draining { until_us: old_us, .. } if drain_ms > 0 => {
+                if until_us < old_us {
+                    pod.phase = Phase::Draining { look_us, until_us };
+                }
+            }
             Phase::Up | Phase::Draining { .. } => {
                 pod.stop = Some(grace_ms);
                 pod.halt(now_us, claim, grace_ms, out);

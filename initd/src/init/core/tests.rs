@@ -48,7 +48,7 @@ fn shutdown_drains_signals_kills_and_unmounts() {
     let mut c = running(SETTINGS);
     play(&mut c, 1, Input::Received(ToInit::Alive));
     let why = "a signal";
-    let drain = ToAgent::Drain { within_ms: 30_000, power: Power::Reboot };
+    let drain = ToAgent::Drain { within_ms: 30_000, power: Power::Reboot, by_button: false };
     assert_eq!(
         play(&mut c, 5, Input::Stop(Power::Reboot, why)),
         [report(Phase::Draining, why), Output::Send(drain)]
@@ -95,6 +95,45 @@ fn shutdown_completes_with_an_unresponsive_agent() {
     assert_eq!(at(&Output::Signal(7, libc::SIGKILL)), Some(31_005));
     assert_eq!(at(&Output::SignalAll { force: true }), Some(31_006 + TERM_MS));
     assert!(at(&Output::Unmount).is_some() && at(&Output::End(Power::Off)).is_some(), "{seen:?}");
+}
+
+/// Plays an agent that never finishes its drain and hangs at `silent_ms`. Returns the time of the
+/// first signal to it.
+fn first_signal_ms(c: &mut Core, silent_ms: u64) -> Option<u64> {
+    (1..1000).map(|s| s * 1000).find(|now| {
+        if *now < silent_ms {
+            play(c, *now, Input::Received(ToInit::Alive));
+        }
+        let out = play(c, *now, Input::Timer);
+        assert!(c.is_healthy(*now), "the watchdog is fed");
+        assert_eq!(c.phase(), Phase::Draining);
+        out.iter().any(|output| matches!(output, Output::Signal(..)))
+    })
+}
+
+#[test]
+fn the_agent_extends_the_drain_once() {
+    let extend = |within_ms| Input::Received(ToInit::Extend { within_ms });
+    let draining = |within_ms| {
+        let mut c = running(SETTINGS);
+        assert_eq!(play(&mut c, 0, extend(500_000)), [], "no drain has begun");
+        play(&mut c, 0, Input::Stop(Power::Reboot, "test"));
+        play(&mut c, 0, extend(within_ms));
+        assert_eq!(play(&mut c, 0, extend(900_000)), []);
+        c
+    };
+    assert_eq!(first_signal_ms(&mut draining(300_000), u64::MAX), Some(300_000));
+    assert_eq!(first_signal_ms(&mut draining(1), u64::MAX), Some(30_000));
+    let hung_ms = first_signal_ms(&mut draining(300_000), 100_000);
+    assert!(hung_ms.is_some_and(|ms| ms <= 111_000), "{hung_ms:?}");
+}
+
+#[test]
+fn the_agent_learns_that_the_power_button_asks() {
+    let mut c = running(SETTINGS);
+    play(&mut c, 1, Input::Received(ToInit::Alive));
+    let drain = ToAgent::Drain { within_ms: 30_000, power: Power::Off, by_button: true };
+    assert_eq!(play(&mut c, 5, Input::Button("test"))[1..], [Output::Send(drain)]);
 }
 
 #[test]

@@ -29,6 +29,7 @@ fn to_init() -> impl Strategy<Value = ToInit> {
     prop_oneof![
         Just(ToInit::Alive),
         Just(ToInit::Ready),
+        any::<u32>().prop_map(|within_ms| ToInit::Extend { within_ms }),
         Just(ToInit::Drained),
         Just(ToInit::Kept),
         Just(ToInit::Retry),
@@ -40,7 +41,9 @@ fn to_init() -> impl Strategy<Value = ToInit> {
 fn to_agent() -> impl Strategy<Value = ToAgent> {
     prop_oneof![
         (phase(), any::<String>()).prop_map(|(phase, reason)| ToAgent::Phase { phase, reason }),
-        (any::<u32>(), power()).prop_map(|(within_ms, power)| ToAgent::Drain { within_ms, power }),
+        (any::<u32>(), power(), any::<bool>()).prop_map(|(within_ms, power, by_button)| {
+            ToAgent::Drain { within_ms, power, by_button }
+        }),
         ".*".prop_map(|reason| ToAgent::Refused { reason }),
     ]
 }
@@ -82,7 +85,7 @@ proptest! {
 
 #[test]
 fn the_encoding_is_stable() {
-    let drain = ToAgent::Drain { within_ms: 30_000, power: Power::Off };
+    let drain = ToAgent::Drain { within_ms: 30_000, power: Power::Off, by_button: false };
     assert_eq!(drain.to_string(), "drain 30000 off");
     let phase = ToAgent::Phase { phase: Phase::NetUp, reason: " no\naddress ".into() };
     assert_eq!(phase.to_string(), "phase net-up no address");
@@ -130,7 +133,7 @@ fn both_ends_exchange_messages_and_see_the_close() {
     assert_eq!(init.receive(), Ok(None));
     assert_eq!(agent.send(&ToInit::Ready), Ok(true));
     assert_eq!(init.receive(), Ok(Some(ToInit::Ready)));
-    let message = ToAgent::Drain { within_ms: 1, power: Power::Reboot };
+    let message = ToAgent::Drain { within_ms: 1, power: Power::Reboot, by_button: false };
     init.send(&message);
     drop(init);
     assert_eq!(agent.receive(), Ok(Some(message)));
