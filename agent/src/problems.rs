@@ -10,7 +10,7 @@ use records::Grants;
 use storage::volumes::Owner;
 use telemetry::alerts::{
     APP, BACKUP, CERTIFICATE, CHANGE, CONDITION, COPY, DISK, FILE, Id, KEY, LIMIT, LOSS, NODE,
-    PATH, PUBLISH, REPLICATION, TASK, UPDATE, VOLUME, View,
+    PATH, PUBLISH, REPLICATION, SPREAD, TASK, UPDATE, VOLUME, View,
 };
 
 use crate::error::ApiError;
@@ -81,6 +81,9 @@ pub(crate) async fn observe(
         |cluster: &Cluster, after: Option<&str>| views::apps_page(cluster, &Only::default(), after);
     let apps = if skips_apps { Vec::new() } else { shared.core.list(page).await? };
     let mut problems: BTreeMap<_, _> = apps.iter().filter_map(app_problem).collect();
+    if !skips_apps {
+        add_maintenance(shared, &apps, &mut problems).await?;
+    }
     for App { namespace, app, .. } in apps.into_iter().filter(|it| it.kind == "cron") {
         let subject = format!("{namespace}/{app}");
         let read = move |it: &Cluster| it.sched.run_problem(&namespace, &app, it.clock.wall_ms());
@@ -171,6 +174,41 @@ fn app_problem(app: &App) -> Option<(Id, String)> {
     let is_stuck = !app.stopped && !app.fault.is_empty() && !app.undone;
     let summary = || format!("the update of {subject} has failed and was not rolled back");
     is_stuck.then(|| (id(UPDATE, &subject), summary()))
+}
+
+/// Adds the broken spreads, and says which degraded apps wait for a node that is away as planned.
+async fn add_maintenance(
+    shared: &ServerState,
+    apps: &[App],
+    problems: &mut BTreeMap<Id, String>,
+) -> Result<(), ApiError> {
+    for App { namespace, app, .. } in apps.iter().filter(|it| it.is_degraded()).cloned() {
+        let subject = format!("{namespace}/{app}");
+        let read = move |it: &Cluster| {
+            let node = it.sched.awaited_node(&namespace, &app)?;
+            Some(format!("\nit waits for {node}{}", plan(it, node)))
+        };
+        let plan = shared.core.read(read).await?;
+        problems.entry(id(APP, &subject)).and_modify(|summary| summary.extend(plan));
+    }
+    let apps = shared.core.read(|it: &Cluster| it.sched.apps_with_serious_spread()).await?;
+    for (namespace, app) in apps {
+        let subject = format!("{namespace}/{app}");
+        let read = move |it: &Cluster| it.sched.broken_spread(&namespace, &app);
+        if let Some(it) = shared.core.read(read).await?.filter(|it| it.is_serious) {
+            problems.insert(id(SPREAD, &subject), format!("{}\n{}", it.summary, it.advice));
+        }
+    }
+    Ok(())
+}
+
+/// The end of a sentence about a node whose absence is planned; empty for another.
+fn plan(cluster: &Cluster, node: &str) -> String {
+    let until_ms = cluster.nodes.get(node).map_or(0, |record| record.away_until_ms);
+    match until_ms.saturating_sub(cluster.clock.wall_ms()).div_ceil(60_000) {
+        0 => String::new(),
+        minutes => format!("; its absence is planned, for up to {minutes} min more"),
+    }
 }
 
 async fn add_unfinished(
@@ -274,7 +312,7 @@ fn add_unreachable(cluster: &Cluster, problems: &mut BTreeMap<Id, String>) {
             State::Dead => format!("{name} is dead"),
             _ => format!("{name} has left"),
         };
-        problems.insert(id(NODE, name), summary);
+        problems.insert(id(NODE, name), summary + &plan(cluster, name));
     }
     for path in cluster.sched.broken_paths() {
         let summary = problems.entry(id(PATH, path.faulty_node())).or_default();

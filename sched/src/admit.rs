@@ -18,6 +18,7 @@ use crate::volume::Owner;
 
 mod attach;
 mod fence;
+mod gate;
 mod leave;
 mod memory;
 mod offers;
@@ -162,6 +163,7 @@ pub(crate) struct Admit {
     /// No such poll begins before this time.
     poll_at_us: u64,
     has_complete_log: bool,
+    pub(crate) gate: gate::Gate,
 }
 
 impl Admit {
@@ -216,6 +218,7 @@ impl Admit {
     fn write_node(&mut self, turn: &mut Turn<'_>) {
         let Some(record) = &mut self.record else { return };
         record.drain = self.drain;
+        self.gate.describe(record);
         record.creating.clone_from(&self.intents);
         record.attached.clone_from(&self.attached);
         record.new_log = !self.has_complete_log;
@@ -551,7 +554,8 @@ impl Admit {
         let confirmations = self.local_pods.values().filter_map(|m| m.confirm_at);
         let withheld = self.local_pods.values().filter_map(|m| Some(m.withheld?.until_us));
         let rewrites = rewrites.chain(withheld).chain(leaves).chain(confirmations);
-        phases.chain(parked).chain(daemons).chain(rewrites).chain(self.fence_at).min()
+        let others = self.fence_at.into_iter().chain(self.gate.next_deadline());
+        phases.chain(parked).chain(daemons).chain(rewrites).chain(others).min()
     }
 
     /// Whether this node's pod of a daemon has an old template, and so waits for its turn.

@@ -160,6 +160,12 @@ pub enum Input<'a> {
     Away,
     /// Begins or ends a drain.
     Drain(bool),
+    /// This node wants to go down, or no longer does. Its record then says whether it
+    /// [is cleared](NodeRecord::is_cleared).
+    Depart(Departure),
+    /// Asks whether the local users of a group of volumes may stop for its move. It must be
+    /// repeated until [`Sched::move_permit`](crate::Sched::move_permit) grants that.
+    AskToMove { group: &'a [Owner] },
     /// A local claim's volumes are moving to another node: its pod stops without a coordinator's
     /// order.
     Leave { claim: &'a str },
@@ -186,6 +192,36 @@ pub enum Input<'a> {
     TiebreakerReplied,
     /// [`Sched::next_deadline`](crate::Sched::next_deadline) came.
     Timer,
+}
+
+/// What a node asks of the disruption gate, beside a [drain](Input::Drain).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Departure {
+    #[default]
+    Stay,
+    /// It wants to be cleared for a shutdown. Its pods run until then.
+    Reboot { is_forced: bool },
+    /// A planned drain: once it is cleared, all pods but daemons stop, and none starts.
+    Vacate { is_forced: bool },
+    /// The same, if an earlier agent has got that far.
+    Vacated,
+    /// An ordinary drain that ignores budgets.
+    ForcedDrain,
+}
+
+impl Departure {
+    /// A shutdown that has begun, and that no budget can stop.
+    pub const SHUTDOWN: Self = Self::Reboot { is_forced: true };
+}
+
+/// An answer of the disruption gate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Permit<'a> {
+    Granted,
+    /// Other nodes have yet to answer.
+    Pending,
+    /// For now; with the reason.
+    Refused(&'a str),
 }
 
 /// The agent's observation of a pod.

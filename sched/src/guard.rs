@@ -25,6 +25,8 @@ pub enum Hold {
     EvenSplit { live: usize, roster: usize },
     /// Many were lost at once.
     MassLoss { lost: usize, roster: usize },
+    /// The same, but all were in one rack: what may run twice is replaced.
+    RackLoss { lost: usize, roster: usize },
     /// No other node was met since the start.
     Alone,
     /// One was lost just now; more may follow.
@@ -34,13 +36,18 @@ pub enum Hold {
 }
 
 impl Hold {
+    /// Whether replicas that may run twice start all the same.
+    pub(crate) fn permits_duplicates(self) -> bool {
+        matches!(self, Hold::EvenSplit { .. } | Hold::RackLoss { .. })
+    }
+
     /// A name for scripts that does not change between releases.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
             Hold::Minority { .. } => "Minority",
             Hold::EvenSplit { .. } => "EvenSplit",
-            Hold::MassLoss { .. } => "MassLoss",
+            Hold::MassLoss { .. } | Hold::RackLoss { .. } => "MassLoss",
             Hold::Alone => "Alone",
             Hold::RecentLoss => "RecentLoss",
             Hold::Rejoin => "Rejoin",
@@ -69,6 +76,11 @@ impl std::fmt::Display for Hold {
                     "{lost} of {roster} nodes were lost within seconds; waiting in case more fail"
                 )
             }
+            Hold::RackLoss { lost, roster } => write!(
+                f,
+                "{lost} of {roster} nodes were lost within seconds, all in one rack; replicas \
+                 without volumes are replaced, while the rest waits in case more fail"
+            ),
             Hold::Alone => write!(f, "this node has not reached any other node since it started"),
             Hold::RecentLoss => write!(f, "a node was just lost; waiting in case more fail"),
             Hold::Rejoin => write!(f, "nodes have just rejoined; waiting for their pod lists"),
@@ -89,6 +101,8 @@ pub(crate) struct Guard {
     pub(crate) survivors_answered: bool,
     /// The flock is split evenly and this half reaches the tiebreaker.
     pub(crate) tie_broken: bool,
+    /// All recent losses were in one rack.
+    pub(crate) is_one_rack: bool,
 }
 
 impl Guard {
@@ -139,10 +153,8 @@ impl Guard {
             return Some((Hold::Minority { live, roster }, None));
         }
         // Once all have returned, only their claims are waited for: see below.
-        if let Some((until, lost)) = self.mass
-            && now_us < until
-            && live < roster
-        {
+        let mass = self.mass.filter(|(until, _)| now_us < *until && live < roster);
+        if let Some((until, lost)) = mass.filter(|_| !self.is_one_rack) {
             return Some((Hold::MassLoss { lost, roster }, Some(until)));
         }
         if let Some((last, _)) = self.rejoins.back() {
@@ -159,7 +171,8 @@ impl Guard {
                 return Some((Hold::RecentLoss, Some(until)));
             }
         }
-        split.then_some((Hold::EvenSplit { live, roster }, None))
+        let rack = mass.map(|(until, lost)| (Hold::RackLoss { lost, roster }, Some(until)));
+        split.then_some((Hold::EvenSplit { live, roster }, None)).or(rack)
     }
 }
 
@@ -235,6 +248,16 @@ mod tests {
         let mut g = Guard::default();
         lose(&mut g, 100 * S, 25, 1000);
         assert_eq!(hold(&g, 102 * S, 975, 1000), None);
+    }
+
+    #[test]
+    fn the_loss_of_a_rack_holds_only_what_must_not_run_twice() {
+        let mut g = Guard { is_one_rack: true, ..Guard::default() };
+        lose(&mut g, 100 * S, 8, 24);
+        assert_eq!(hold(&g, 101 * S, 16, 24), Some(Hold::RecentLoss));
+        assert!(hold(&g, 102 * S, 16, 24).is_some_and(Hold::permits_duplicates));
+        assert_eq!(hold(&g, 120 * S, 16, 24), None);
+        assert!(matches!(hold(&g, 102 * S, 11, 24), Some(Hold::Minority { .. })));
     }
 
     #[test]

@@ -48,6 +48,7 @@ mod admit;
 mod api;
 mod app;
 pub mod autoscale;
+mod budget;
 mod catalog;
 mod changes;
 mod contact;
@@ -72,6 +73,7 @@ pub mod record;
 mod rollouts;
 mod sched;
 pub mod spec;
+pub mod spread;
 mod status;
 pub mod tags;
 mod tiebreaker;
@@ -81,7 +83,8 @@ pub mod volume;
 pub mod why;
 
 pub use api::{
-    Claim, Config, Event, Input, LOCAL_TRIES_MAX, MemberState, Output, PodObservation, SMALL_FLOCK,
+    Claim, Config, Departure, Event, Input, LOCAL_TRIES_MAX, MemberState, Output, Permit,
+    PodObservation, SMALL_FLOCK,
 };
 pub use error::Error;
 pub use forecast::Failover;

@@ -140,6 +140,15 @@ pub enum Message {
         /// See [`NodeRecord::new_log`](crate::NodeRecord::new_log).
         new_log: bool,
     },
+    /// Node to the other voters of its replicated volumes: do they stay while it goes down?
+    Depart {
+        round: u64,
+    },
+    /// The answer to `Depart`.
+    Remains {
+        round: u64,
+        stays: bool,
+    },
 }
 
 /// An offer of one slot.

@@ -46,6 +46,8 @@ pub(crate) enum Reject {
     Cpu,
     Memory,
     Pods,
+    /// It lacks the label of this hard spread, which other nodes have.
+    Unlabelled(usize),
     /// Index into `place.spread`.
     Skew(usize),
     /// It refused or failed this app a moment ago.
@@ -139,7 +141,7 @@ impl Constraints<'_> {
             return Err(Reject::Dead);
         }
         let record = node.record.as_ref().ok_or(Reject::NoRecord)?;
-        if record.cordoned() && !self.is_home(name) {
+        if record.is_vacated || (record.cordoned() && !self.is_home(name)) {
             return Err(if record.drain { Reject::Draining } else { Reject::Cordoned });
         }
         match fits_with(self.placement.spec, &self.demands, record, node.is_tainted) {
@@ -172,6 +174,26 @@ impl Constraints<'_> {
             !rule.admits(view, name) || (rule.repels_own && sibling())
         });
         broken.map_or(Ok(()), |at| Err(Reject::Affinity(at)))
+    }
+
+    /// Whether no spread has a say: files cannot follow one.
+    fn is_pinned(&self) -> bool {
+        self.homes.as_ref().is_some_and(|homes| homes.len() == 1)
+    }
+
+    fn check_skew(&self, node: &Node, floors: &[Option<u32>]) -> Result<(), Reject> {
+        let Placement { spec, tally, .. } = self.placement;
+        for (level, (floor, spread)) in floors.iter().zip(&spec.place.spread).enumerate() {
+            let Some(floor) = floor.filter(|_| spread.hard && !self.is_pinned()) else { continue };
+            match node.label(&spread.by) {
+                "" => return Err(Reject::Unlabelled(level)),
+                domain if tally.domain(level, domain) >= floor + spread.max_skew => {
+                    return Err(Reject::Skew(level));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// How many pods the node has room for: one at least.
@@ -207,28 +229,19 @@ impl Placement<'_> {
         }
     }
 
-    /// For each hard spread, the pods in its emptiest eligible domain: skew is measured from there.
-    fn floors(&self) -> Vec<Option<u32>> {
+    /// For each spread, the pods in its emptiest eligible domain: skew is measured from there.
+    /// `None` if no eligible node has its label.
+    pub(crate) fn floors(&self) -> Vec<Option<u32>> {
         let constraints = self.constraints();
         let eligible = |(name, node): &(&String, &Node)| {
             matches!(constraints.eligible(name, node), Ok(()) | Err(Reject::Suspect))
         };
         let floor = |level: usize, by: &str| {
-            let nodes = self.view.nodes.iter().filter(eligible);
-            nodes.map(|(_, node)| self.tally.domain(level, node.label(by))).min().unwrap_or(0)
+            let domains = self.view.nodes.iter().filter(eligible).map(|(_, node)| node.label(by));
+            domains.filter(|it| !it.is_empty()).map(|it| self.tally.domain(level, it)).min()
         };
         let levels = self.spec.place.spread.iter().enumerate();
-        levels.map(|(level, spread)| spread.hard.then(|| floor(level, &spread.by))).collect()
-    }
-
-    fn check_skew(&self, node: &Node, floors: &[Option<u32>]) -> Result<(), Reject> {
-        for (level, (floor, spread)) in floors.iter().zip(&self.spec.place.spread).enumerate() {
-            let pods = || self.tally.domain(level, node.label(&spread.by));
-            if floor.is_some_and(|floor| pods() >= floor + spread.max_skew) {
-                return Err(Reject::Skew(level));
-            }
-        }
-        Ok(())
+        levels.map(|(level, spread)| floor(level, &spread.by)).collect()
     }
 
     /// Sorts all nodes on the roster into the feasible ones and the rest, by reason.
@@ -238,7 +251,7 @@ impl Placement<'_> {
             constraints.eligible(name, node)?;
             constraints.permits(name, node)?;
             constraints.room(name, node)?;
-            self.check_skew(node, &floors)?;
+            constraints.check_skew(node, &floors)?;
             if (self.avoid)(name) { Err(Reject::Avoided) } else { Ok(()) }
         };
         let (mut feasible, mut rejected) = (Vec::new(), Rejections::new());

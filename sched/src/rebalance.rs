@@ -1,8 +1,8 @@
 //! The plan of `quelea flock rebalance`: few moves that restore spreading and relieve crowded
 //! nodes.
 //!
-//! The scheduler never moves a healthy pod for balance by itself. Each move of a plan is asked of
-//! the pod's node, and the app's coordinator then treats it like a drain of that one pod.
+//! Each move of a plan is asked of the pod's node, and the app's coordinator then treats it like a
+//! drain of that one pod. Nodes make some moves for a [spread](crate::spread) unasked.
 
 use std::sync::Arc;
 
@@ -29,6 +29,18 @@ pub struct Move {
     pub from: String,
     pub to: String,
     pub reason: String,
+    /// The replica moves with its volumes, as by `quelea volume move`.
+    #[serde(default)]
+    pub has_volumes: bool,
+}
+
+/// A move that spreads an app better.
+pub(crate) struct SpreadMove {
+    pub(crate) planned: Move,
+    /// The outermost spread that it improves; their number if only the nodes are more even.
+    pub(crate) level: usize,
+    /// An index into [`Subject::pods`].
+    at: usize,
 }
 
 struct Pod {
@@ -40,7 +52,7 @@ struct Pod {
 }
 
 /// An app whose pods may move.
-struct Subject {
+pub(crate) struct Subject {
     key: AppKey,
     spec: Arc<Spec>,
     tally: Tally,
@@ -53,24 +65,30 @@ struct Planner<'a> {
 }
 
 impl Sched {
-    /// The moves that would balance the flock. Pods with local volumes, jobs, daemons and apps that
-    /// are not fully ready stay where they are.
-    pub fn rebalance_plan(&mut self) -> Vec<Move> {
-        let mut subjects: Vec<Subject> = self.apps.keys().filter_map(|k| self.subject(k)).collect();
+    /// The moves that would balance the flock. Jobs, daemons and apps that are not fully ready stay
+    /// where they are. Replicas with volumes move only `with_volumes`, and only for their spread.
+    pub fn rebalance_plan(&mut self, with_volumes: bool) -> Vec<Move> {
+        let subjects = self.apps.keys().filter_map(|key| self.subject(key, with_volumes));
+        let mut subjects = Vec::from_iter(subjects);
         let used: Vec<Amounts> = self.view.nodes.values().map(|node| node.used).collect();
         let mut planner = Planner { view: &mut self.view, moves: Vec::new() };
         for subject in &mut subjects {
             while planner.moves.len() < MOVES_MAX && planner.spread(subject) {}
         }
+        subjects.retain(|subject| subject.spec.is_movable());
         while planner.moves.len() < MOVES_MAX && planner.relieve(&mut subjects) {}
         let moves = planner.moves;
         self.view.nodes.values_mut().zip(used).for_each(|(node, used)| node.used = used);
         moves
     }
 
-    fn subject(&self, key: &AppKey) -> Option<Subject> {
+    pub(crate) fn subject(&self, key: &AppKey, with_volumes: bool) -> Option<Subject> {
         let app = self.apps.get(key).filter(|app| !app.on_trial())?;
-        let spec = app.wanted().filter(|spec| spec.is_movable() && spec.replicas > 0)?.clone();
+        let can_move = |spec: &Spec| {
+            let has_own_volumes = spec.has_data_per_slot() && !spec.has_disk_volumes();
+            spec.is_movable() || (with_volumes && has_own_volumes && !spec.runs_once())
+        };
+        let spec = app.wanted().filter(|spec| can_move(spec) && !app.slots().is_empty())?.clone();
         // Moving one of two related apps would only pull the other along, or collide with it.
         let tally = Tally::new(&self.view, key, &spec, &|_| false);
         let attracts = |(other, entry): (&AppKey, &crate::catalog::Entry)| {
@@ -81,7 +99,7 @@ impl Sched {
         }
         let claims = self.view.claims_of(key).map(|claim| claim.record);
         let pods = claims.filter(|r| r.holds() && self.view.is_live(r)).map(|r| {
-            (r.ready && !r.moving && app.is_current(&r)).then(|| Pod {
+            (r.ready && !self.view.must_leave(&r) && app.is_current(&r)).then(|| Pod {
                 claim: r.id.clone(),
                 name: r.pod_name(),
                 slot: r.slot,
@@ -90,12 +108,7 @@ impl Sched {
             })
         });
         let pods: Vec<Pod> = pods.collect::<Option<_>>()?;
-        (pods.len() == spec.replicas as usize).then(|| Subject {
-            key: key.clone(),
-            spec,
-            tally,
-            pods,
-        })
+        (pods.len() == app.slots().len()).then(|| Subject { key: key.clone(), spec, tally, pods })
     }
 }
 
@@ -104,7 +117,10 @@ impl Subject {
     fn crowding(&self, view: &View, node: &str) -> Vec<u32> {
         let label = |by: &str| view.nodes.get(node).map_or("", |n| n.label(by));
         let levels = self.spec.place.spread.iter().enumerate();
-        let domains = levels.map(|(level, spread)| self.tally.domain(level, label(&spread.by)));
+        let domains = levels.map(|(level, spread)| match label(&spread.by) {
+            "" => 0,
+            domain => self.tally.domain(level, domain),
+        });
         domains.chain([self.tally.on(node)]).collect()
     }
 
@@ -117,14 +133,45 @@ impl Subject {
     ) -> Option<(String, Vec<u32>, Vec<u32>)> {
         let Pod { node: from, slot, .. } = &self.pods[at];
         self.tally.remove(view, &self.spec, from);
-        let avoid = |node: &str| node == from || only.is_some_and(|only| node != only);
         let Self { key, spec, tally, .. } = &*self;
-        let placement =
-            Placement { view, key, spec, slot: *slot, tally, avoid: &avoid, moves: false };
+        // A sick node, or one outside the failure domains, is no improvement.
+        let is_worse = |node: &str| {
+            let (Some(old), Some(new)) = (view.nodes.get(from), view.nodes.get(node)) else {
+                return true;
+            };
+            let loses = |by: &str| new.label(by).is_empty() && !old.label(by).is_empty();
+            new.is_sick || spec.place.spread.iter().any(|spread| loses(&spread.by))
+        };
+        let avoid =
+            &|node: &str| node == from || only.is_some_and(|only| node != only) || is_worse(node);
+        // A replicated volume only switches over to its other copy.
+        let moves = spec.has_data() && spec.attachments(*slot).next().is_none();
+        let placement = Placement { view, key, spec, slot: *slot, tally, avoid, moves };
         let found = placement.pick().map(|to| (self.crowding(view, &to), to));
         let found = found.map(|(there, to)| (to, there, self.crowding(view, from)));
         self.tally.restore(view, &self.spec, from);
         found
+    }
+
+    /// The move of the app's most crowded pod, if that spreads the app better.
+    pub(crate) fn next_move(&mut self, view: &View) -> Option<SpreadMove> {
+        let at = (0..self.pods.len()).max_by_key(|at| self.crowding(view, &self.pods[*at].node))?;
+        let (to, there, here) = self.destination(view, at, None)?;
+        let level = there.iter().zip(&here).position(|(a, b)| a != b).filter(|_| there < here)?;
+        let name = |node: &str| match self.spec.place.spread.get(level) {
+            Some(spread) => format!("{} {}", spread.by, view.nodes[node].label(&spread.by)),
+            None => node.to_owned(),
+        };
+        let (from, most, fewest) = (name(&self.pods[at].node), here[level] + 1, there[level]);
+        let reason = format!("{from} has {most} replicas of the app, {} has {fewest}", name(&to));
+        Some(SpreadMove { planned: self.plan(at, to, reason), level, at })
+    }
+
+    fn plan(&self, at: usize, to: String, reason: String) -> Move {
+        let Pod { claim, name, node, .. } = &self.pods[at];
+        let (claim, pod, from) = (claim.clone(), name.clone(), node.clone());
+        let (namespace, has_volumes) = (self.key.namespace().to_owned(), !self.spec.is_movable());
+        Move { namespace, pod, claim, from, to, reason, has_volumes }
     }
 }
 
@@ -141,25 +188,10 @@ fn share(node: &Node, amounts: Amounts) -> u64 {
 }
 
 impl Planner<'_> {
-    /// Moves the app's most crowded pod, if that spreads the app better.
+    /// Books the next move for an app's spread, if there is one.
     fn spread(&mut self, subject: &mut Subject) -> bool {
-        let crowding = |at: &usize| subject.crowding(self.view, &subject.pods[*at].node);
-        let Some(at) = (0..subject.pods.len()).max_by_key(crowding) else { return false };
-        let Some((to, there, here)) = subject.destination(self.view, at, None) else {
-            return false;
-        };
-        let Some(level) = there.iter().zip(&here).position(|(a, b)| a != b) else { return false };
-        if there > here {
-            return false;
-        }
-        let name = |node: &str| match subject.spec.place.spread.get(level) {
-            Some(spread) => format!("{} {}", spread.by, self.view.nodes[node].label(&spread.by)),
-            None => node.to_owned(),
-        };
-        let (from, most, fewest) = (name(&subject.pods[at].node), here[level] + 1, there[level]);
-        let reason = format!("{from} has {most} replicas of the app, {} has {fewest}", name(&to));
-        self.commit(subject, at, to, reason);
-        true
+        let step = subject.next_move(self.view);
+        step.map(|step| self.commit(subject, step.at, step.planned)).is_some()
     }
 
     /// Moves one pod from a crowded node to an emptier one, without spreading its app worse.
@@ -197,7 +229,8 @@ impl Planner<'_> {
                             "pods reserve {high}% of node {from}, but only \
                  {low}% of node {to}"
                         );
-                        self.commit(&mut subjects[*app], *at, to.clone(), reason);
+                        let planned = subjects[*app].plan(*at, to.clone(), reason);
+                        self.commit(&mut subjects[*app], *at, planned);
                         return true;
                     }
                 }
@@ -207,17 +240,16 @@ impl Planner<'_> {
     }
 
     /// Books a move. No pod moves twice in a plan.
-    fn commit(&mut self, subject: &mut Subject, at: usize, to: String, reason: String) {
-        let Pod { claim, name, node: from, amounts, .. } = subject.pods.remove(at);
-        subject.tally.vacate(self.view, &subject.spec, &from);
-        subject.tally.add(self.view, &subject.spec, &to);
-        if let Some(node) = self.view.nodes.get_mut(&from) {
+    fn commit(&mut self, subject: &mut Subject, at: usize, planned: Move) {
+        let (amounts, Move { from, to, .. }) = (subject.pods.remove(at).amounts, &planned);
+        subject.tally.vacate(self.view, &subject.spec, from);
+        subject.tally.add(self.view, &subject.spec, to);
+        if let Some(node) = self.view.nodes.get_mut(from) {
             node.used = node.used.minus(amounts);
         }
-        if let Some(node) = self.view.nodes.get_mut(&to) {
+        if let Some(node) = self.view.nodes.get_mut(to) {
             node.used = node.used.plus(amounts);
         }
-        let namespace = subject.key.namespace().to_owned();
-        self.moves.push(Move { namespace, pod: name, claim, from, to, reason });
+        self.moves.push(planned);
     }
 }

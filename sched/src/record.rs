@@ -184,6 +184,10 @@ tagged! {
             94 => is_retiring: bool,
             /// It also moves replicas with volumes, and for soft spreads: `auto_rebalance`.
             95 => auto_rebalance: bool,
+            /// The part of `away_until_ms` that its cordon or drain has planned, not a reboot.
+            140 => planned_until_ms: u64,
+            /// A planned drain has stopped its pods, and none starts there. Set by the scheduler.
+            141 => is_vacated: bool,
         }
     }
 }
@@ -389,6 +393,12 @@ impl NodeRecord {
         wall_ms < self.away_until_ms
     }
 
+    /// Whether it has a hardware alert, and so gets new pods and copies last.
+    #[must_use]
+    pub fn is_sick(&self) -> bool {
+        self.condition_reasons.iter().any(|reason| HARDWARE_REASONS.contains(&reason.as_str()))
+    }
+
     /// It takes no new pods but daemons.
     #[must_use]
     pub fn cordoned(&self) -> bool {
@@ -396,6 +406,17 @@ impl NodeRecord {
     }
 }
 
+/// The reason codes of the conditions that report failing hardware.
+pub const HARDWARE_REASONS: [&str; 8] = [
+    "BondDegraded",
+    "DiskFailing",
+    "LinkFlapping",
+    "MemoryErrors",
+    "MirrorDegraded",
+    "PoolDegraded",
+    "StateDiskFailing",
+    "TemperatureHigh",
+];
 /// The reason code of a node's maintenance condition.
 pub const MAINTENANCE_REASON: &str = "Maintenance";
 /// The prefix of that condition's text, by which older builds recognise it.

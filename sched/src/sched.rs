@@ -40,9 +40,10 @@ pub struct Sched {
     coordinated: BTreeSet<AppKey>,
     /// The coordinated apps that are not at rest. Only these react to free room and lifted holds.
     active: BTreeSet<AppKey>,
-    admit: Admit,
+    pub(crate) admit: Admit,
     agenda: agenda::Agenda,
     quotas: quotas::Quotas,
+    spreads: spreads::Spreads,
     tiebreaker: Tiebreaker,
     prober: Prober,
     roll_call: Option<RollCall>,
@@ -128,7 +129,9 @@ macro_rules! turn {
             in_flight: &mut $self.in_flight,
             has_quorum: $self.hold.is_none() && $self.contact.is_fresh($now, $self.live),
             is_held: $self.hold.is_some(),
-            tie_broken: matches!($self.hold, Some($crate::guard::Hold::EvenSplit { .. }))
+            tie_broken: $self
+                .hold
+                .is_some_and(|hold| hold.permits_duplicates())
                 .then(|| $self.contact.is_fresh($now, $self.live)),
             long_held: $self.held_since.is_some_and(|at| $now >= at + $crate::turn::LONG_HELD_US),
             needs_quorum_check: &mut $self.needs_quorum_check,
@@ -149,6 +152,7 @@ mod quotas;
 mod records;
 mod retire;
 mod settle;
+mod spreads;
 mod unwritten;
 mod volumes;
 
@@ -171,6 +175,7 @@ impl Sched {
             active: BTreeSet::new(),
             agenda: agenda::Agenda::default(),
             quotas: quotas::Quotas::default(),
+            spreads: spreads::Spreads::default(),
             tiebreaker: Tiebreaker::default(),
             prober: Prober::default(),
             roll_call: None,
@@ -221,7 +226,7 @@ impl Sched {
             // This node was stalled: others may have taken over meanwhile.
             self.settle_again(now_us);
         }
-        self.view.now_us = now_us;
+        (self.view.now_us, self.view.wall_ms) = (now_us, wall_ms);
         let foreign =
             matches!(input, Input::Record { key, .. } if !key.contains(&self.config.node));
         let mut turn = turn!(self, now_us, wall_ms, rng, out);
@@ -265,6 +270,9 @@ impl Sched {
             }
             Input::Replaying(is_replaying) => {
                 self.is_replaying = is_replaying;
+                if !is_replaying {
+                    self.view.end_replay();
+                }
                 for key in self.apps.keys().cloned().collect::<Vec<_>>() {
                     self.update_coordination(now_us, &key, now_us);
                 }
@@ -291,11 +299,15 @@ impl Sched {
                 let before = turn.view.nodes[turn.me()].standing();
                 self.admit.set_record(&mut turn, record);
                 self.node_changed(now_us, &self.config.node.clone(), before);
+                self.watch_spreads(now_us, None);
             }
             Input::Drain(drain) => {
                 self.admit.set_drain(&mut turn, drain);
+                self.review_spreads_soon(now_us);
                 self.wake_all(now_us);
             }
+            Input::Depart(departure) => self.admit.set_departure(&mut turn, departure),
+            Input::AskToMove { group } => self.admit.ask_to_move(now_us, group),
             Input::Away => {
                 self.admit.away(&mut turn);
                 self.settle_again(now_us);
@@ -352,7 +364,7 @@ impl Sched {
     fn record_deadline(&self) -> impl Iterator<Item = u64> {
         let looks = [self.retire_at, self.unconfirmed_at, self.trim_at, self.settle_at];
         let reviews = [self.quotas.review_at, self.admit.review_at, self.agenda.next_deadline()];
-        looks.into_iter().chain(reviews).flatten()
+        looks.into_iter().chain(reviews).chain([self.spreads.review_at]).flatten()
     }
 
     /// Does the work that is due after any input.
@@ -379,6 +391,7 @@ impl Sched {
         self.admit.set_failed_probes(&mut turn, failed);
         self.fence(now_us, wall_ms, rng, out);
         self.review_quotas(now_us, wall_ms, rng, out);
+        self.review_spreads(now_us, wall_ms, rng, out);
         self.advance_polls((now_us, wall_ms), rng, out);
         let mut reconciles = 0..if self.is_replaying { 0 } else { RECONCILES_MAX };
         for _ in 0..LOCAL_MAX {
@@ -391,7 +404,11 @@ impl Sched {
             } else if let Some(key) = reconciles.next().and_then(|_| self.agenda.pop_due(now_us)) {
                 self.coordinate(now_us, wall_ms, &key, rng, out);
             } else {
-                break;
+                let mut turn = turn!(self, now_us, wall_ms, rng, out);
+                self.admit.advance_gate(&mut turn, &mut self.apps);
+                if self.local.is_empty() && self.admit.changed.is_empty() {
+                    break;
+                }
             }
         }
         if std::mem::take(&mut self.needs_quorum_check) {

@@ -111,6 +111,9 @@ pub(crate) fn reject_text(reject: &Reject, spec: &Spec, tally: &Tally) -> String
         Reject::Cpu => "cpu".into(),
         Reject::Memory => "memory".into(),
         Reject::Pods => "pods".into(),
+        Reject::Unlabelled(at) => {
+            format!("lacks the label {}", spec.place.spread.get(*at).map_or("", |s| s.by.as_str()))
+        }
         Reject::Skew(at) => {
             format!("{} skew", spec.place.spread.get(*at).map_or("", |s| s.by.as_str()))
         }

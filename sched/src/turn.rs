@@ -25,8 +25,8 @@ pub(crate) struct Turn<'a> {
     pub(crate) has_quorum: bool,
     /// The guard holds starts.
     pub(crate) is_held: bool,
-    /// The flock is split evenly and this half reaches the tiebreaker; whether it was heard just
-    /// now.
+    /// Set if the hold [permits duplicates](crate::Hold::permits_duplicates): whether enough of the
+    /// flock was heard just now.
     pub(crate) tie_broken: Option<bool>,
     /// Starts have been held for [`LONG_HELD_US`].
     pub(crate) long_held: bool,

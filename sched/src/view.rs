@@ -3,6 +3,7 @@
 mod app_key;
 mod claims;
 mod disputed;
+mod losses;
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -90,6 +91,10 @@ pub(crate) struct Node {
     pub(crate) intent_number: u64,
     /// Its labels include a taint. Few nodes have one, and placement asks each.
     pub(crate) is_tainted: bool,
+    /// The same for [`NodeRecord::is_sick`].
+    pub(crate) is_sick: bool,
+    /// Its boot counter in the records from this node's disk; 0 if it was not among them.
+    replayed_boot: u64,
     /// Held by its claims.
     pub(crate) used: Amounts,
     pub(crate) devices_used: BTreeMap<String, u32>,
@@ -136,9 +141,10 @@ impl Node {
         self.devices_used.retain(|_, used| *used > 0);
     }
 
-    /// The parts of its record that affect apps at rest: draining, and maintenance.
-    pub(crate) fn standing(&self) -> (bool, bool) {
-        (self.draining(), self.in_maintenance())
+    /// The parts of its record that affect apps at rest: drains, and maintenance.
+    pub(crate) fn standing(&self) -> [bool; 3] {
+        let is_vacated = self.record.as_ref().is_some_and(|record| record.is_vacated);
+        [self.draining(), self.in_maintenance(), is_vacated]
     }
 
     pub(crate) fn draining(&self) -> bool {
@@ -171,6 +177,11 @@ pub(crate) struct View {
     pub(crate) me: String,
     /// The time of this step.
     pub(crate) now_us: u64,
+    pub(crate) wall_ms: u64,
+    /// When a node last came, went, or was cordoned or uncordoned.
+    pub(crate) disturbed_us: u64,
+    /// When the replay of this node's disk ended.
+    replayed_us: u64,
     /// See [`Input::Delay`](crate::Input::Delay).
     pub(crate) delay_us: u64,
     pub(crate) nodes: BTreeMap<String, Node>,
@@ -201,6 +212,9 @@ impl View {
         let mut view = Self {
             me: me.to_owned(),
             now_us: 0,
+            wall_ms: 0,
+            disturbed_us: 0,
+            replayed_us: 0,
             delay_us: 0,
             nodes: BTreeMap::new(),
             claims: Claims::default(),
@@ -290,6 +304,9 @@ impl View {
             node.since_us = now_us;
         }
         let (live, known) = (node.live(), node.on_roster());
+        if live != was_live {
+            self.disturbed_us = now_us;
+        }
         // Its pods are avoided, are shown as lost, or are there again.
         let claims = node.seats.iter().filter_map(|(_, id)| self.claims.get(*id));
         claims.for_each(|claim| self.changes.touch_pod(&AppKey::of(&claim.record), name));
@@ -325,6 +342,11 @@ impl View {
             let was = node.in_maintenance();
             let mut labels = record.iter().flat_map(|record| record.labels.keys());
             node.is_tainted = labels.any(|label| label.starts_with(TAINT_PREFIX));
+            node.is_sick = record.as_ref().is_some_and(NodeRecord::is_sick);
+            let is_cordoned = |record: Option<&NodeRecord>| record.map(NodeRecord::cordoned);
+            if is_cordoned(node.record.as_deref()) != is_cordoned(record.as_ref()) {
+                self.disturbed_us = now_us;
+            }
             let known = |data| node.record.as_ref().and_then(|old| old.creating.get(data));
             if record.iter().flat_map(|new| &new.creating).any(|(data, i)| known(data) != Some(i)) {
                 self.intents_seen += 1;

@@ -19,6 +19,7 @@ use crate::status::{counts, reject_text};
 use crate::view::{AppKey, ClaimView};
 use crate::volume::Owner;
 
+mod maintenance;
 mod volumes;
 
 /// The answer to `quelea why`.
@@ -202,6 +203,7 @@ fn general_advice(reject: &Reject) -> &'static str {
         Reject::Pods => {
             "stop other apps, or add nodes; a node's `capacity.pods` can be raised to 250 at most"
         }
+        Reject::Unlabelled(_) => "give the nodes the label of the hard spread: `quelea node label`",
         Reject::Skew(_) => "raise `max_skew` in `place.spread`, or make that spread `soft`",
         Reject::Avoided => {
             "the scheduler retries by itself; `quelea events --reason ReplicaRefused` on the \
@@ -245,6 +247,8 @@ impl Sched {
         if let Some(held) = self.outdated_coordinator(spec, &why.coordinator) {
             why.held = held;
         }
+        let spread = self.broken_spread(namespace, key.app());
+        why.notes.extend(spread.map(|it| format!("{}; {}", it.summary, it.advice)));
         let missing = if spec.kind == Kind::Daemon {
             self.missing_daemons(&key, app, spec)
         } else {
@@ -292,15 +296,16 @@ impl Sched {
                     list.push(SlotWhy { slot, state, node, reason, fix, ..SlotWhy::default() });
                 }
                 Some(r) if self.is_drained(&r.node) && r.holds() && spec.is_pinned() => {
-                    let node = r.node.clone();
-                    let state = format!("{}, moving with its volumes", r.state.as_str());
-                    let fix = "wait for the volumes to move; `quelea volume ls` shows the progress"
-                        .to_owned();
-                    list.push(SlotWhy { slot, state, node, fix, ..SlotWhy::default() });
+                    list.push(self.drained_with_volumes(spec, r));
                 }
                 Some(r) if self.is_drained(&r.node) && r.holds() && !spec.kind.is_work() => {
                     let state = format!("{}, blocks the drain", r.state.as_str());
                     let mut answer = self.pending(key, spec, slot, &tally);
+                    if let Some(wait) =
+                        self.drain_wait(key, app, r).filter(|_| !answer.can_surge(spec))
+                    {
+                        answer.fix = wait;
+                    }
                     let may_move = app.permitted(r.template).is_some();
                     if spec.update.paused && r.template != app.template && !may_move {
                         answer.fix = format!(
@@ -353,6 +358,10 @@ impl Sched {
                             "its pod may still run on a dead node; wait until that has been away \
                              for {wait_s} s, or lower `replace_after` in [partition]"
                         );
+                    }
+                    if let Some(wait) = self.planned_wait(app, spec, slot) {
+                        (why.fix, why.awaits_volumes, why.awaits_named_volume) =
+                            (wait, false, None);
                     }
                     list.push(why);
                 }

@@ -89,7 +89,7 @@ pub(super) async fn wish(
     body: Body,
 ) -> Result<(Extension<AuditAction>, Json<types::Availability>), ApiError> {
     let wanted: types::Availability = json_body(body).await?;
-    shared.core.command(SetAvailability { wish: wanted.wish.clone() }).await??;
+    shared.core.command(SetAvailability { wanted: wanted.clone() }).await??;
     let verb = if wanted.wish.is_empty() { "uncordon" } else { &wanted.wish };
     Ok((Extension(AuditAction::on(&shared.name, verb)), Json(wanted)))
 }
@@ -99,8 +99,10 @@ pub(super) async fn power(
     body: Body,
 ) -> Result<(Extension<AuditAction>, Json<types::PowerOrder>), ApiError> {
     let order: types::PowerOrder = json_body(body).await?;
-    let requested = shared.core.command(RequestPower { power: order.power.clone() }).await?;
-    await_refusal(requested?).await?;
+    let command = RequestPower { power: order.power.clone(), is_forced: order.force };
+    if let Some(refusal) = shared.core.command(command).await?? {
+        await_refusal(refusal).await?;
+    }
     Ok((Extension(AuditAction::on(&shared.name, &order.power)), Json(order)))
 }
 

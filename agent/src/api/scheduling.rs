@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::response::Json;
 use client::ErrorCode;
 use records::Grants;
@@ -28,8 +28,17 @@ pub(super) async fn failover(State(shared): State<ServerState>) -> Answer<Vec<Fa
     Ok(Json(shared.core.command(ForecastFailover {}).await?))
 }
 
-pub(super) async fn rebalance(State(shared): State<ServerState>) -> Answer<Vec<Move>> {
-    Ok(Json(shared.core.command(PlanRebalance {}).await?))
+#[derive(serde::Deserialize)]
+pub(super) struct RebalanceScope {
+    #[serde(default)]
+    volumes: bool,
+}
+
+pub(super) async fn rebalance(
+    State(shared): State<ServerState>,
+    Query(scope): Query<RebalanceScope>,
+) -> Answer<Vec<Move>> {
+    Ok(Json(shared.core.command(PlanRebalance { with_volumes: scope.volumes }).await?))
 }
 
 pub(super) async fn move_pod(State(shared): State<ServerState>, body: Body) -> Answer<Move> {

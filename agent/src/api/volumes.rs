@@ -173,10 +173,11 @@ pub(super) async fn move_on(
     slot: Slot,
     body: Body,
 ) -> Answer<types::MoveFiles> {
-    let types::MoveFiles { to, .. } = json_body(body).await?;
-    let ordered = shared.core.command(MoveFiles { owner: owner(slot)?, to, grants }).await?;
-    let (to, group) = ordered.map_err(refusal)?;
-    Ok(Json(types::MoveFiles { to: Some(to), group: group.iter().map(Owner::to_string).collect() }))
+    let types::MoveFiles { to, force, .. } = json_body(body).await?;
+    let command = MoveFiles { owner: owner(slot)?, to, is_forced: force, grants };
+    let (to, group) = shared.core.command(command).await?.map_err(refusal)?;
+    let group = group.iter().map(Owner::to_string).collect();
+    Ok(Json(types::MoveFiles { to: Some(to), group, force }))
 }
 
 pub(super) async fn files_of(State(shared): State<ServerState>, slot: Slot) -> Answer<FilesOf> {

@@ -83,7 +83,8 @@ pub(crate) async fn run(
     shared.core.command(Report { about: "machine", event: Event::DisksChanged { result } }).await?;
     let boot = shared.core.read(|cluster: &Cluster| cluster.boot()).await?;
     if reboots {
-        shared.core.command(RequestPower { power: "reboot".into() }).await??;
+        // The disks have changed. The client has asked the disruption gate before that.
+        shared.core.command(RequestPower { power: "reboot".into(), is_forced: true }).await??;
         // No other order may begin now.
         crate::boxed::spawn(async move {
             let _turn = turn;

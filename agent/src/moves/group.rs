@@ -14,7 +14,7 @@ use volume_steps::node::moves::{Member, Source};
 
 use super::{Mover, at, path, read_mark, stopping};
 use crate::boxed;
-use crate::node::command::{BeginMove, HandOver, MoveProgress, StopForMove};
+use crate::node::command::{BeginMove, HandOver, MoveProgress, PermitMove, StopForMove};
 use crate::node::{Cluster, MoveTarget, TransferError};
 
 impl Clock for Mover {
@@ -86,6 +86,10 @@ impl Source for Mover {
         let (sender, passed) = passed.await?;
         member.sender = sender;
         Ok(passed.bytes)
+    }
+
+    async fn permit(&self, first: &Owner) -> Result<Option<String>, TransferError> {
+        Ok(self.core.command(PermitMove { owner: first.clone() }).await.map_err(stopping)??)
     }
 
     async fn stop_pods(&self, first: &Owner) -> Result<(), TransferError> {

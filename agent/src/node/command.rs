@@ -95,7 +95,7 @@ commands! { n:
     /// Reports what a submission would change.
     Plan { body: Vec<u8> } -> Result<sched::Plan, Error> = admission::plan(&body, &mut n.cluster);
     ForecastFailover {} -> Vec<sched::Failover> = n.cluster.sched.failover_forecast();
-    PlanRebalance {} -> Vec<Move> = n.cluster.sched.rebalance_plan();
+    PlanRebalance { with_volumes: bool } -> Vec<Move> = n.cluster.sched.rebalance_plan(with_volumes);
     MovePod { claim: String, to: String } -> Result<(), Error>
         = n.cluster.move_pod(&claim, &to, &mut n.out);
     /// Passes a measurement on to the app's autoscaler.
@@ -161,11 +161,14 @@ commands! { n:
         = n.images.relay(&digest, &n.cluster);
 
     /// Cordons, drains or uncordons the node.
-    SetAvailability { wish: String } -> Result<(), Error>
-        = n.machine.set_availability(&wish, &mut n.out).map(|()| n.pump());
-    /// Powers off, reboots or halts the machine.
-    RequestPower { power: String } -> Result<InitError, Error>
-        = n.machine.power(&power, &n.cluster, &mut n.out);
+    SetAvailability { wanted: client::types::Availability } -> Result<(), Error>
+        = n.machine.set_availability(&wanted, &n.cluster, &mut n.out).map(|()| n.pump());
+    /// Powers off, reboots or halts the machine, once the disruption gate has cleared it.
+    RequestPower { power: String, is_forced: bool } -> Result<Option<InitError>, Error> = {
+        n.machine.order_power(&power, is_forced, &n.cluster, &mut n.out)?;
+        n.pump();
+        Ok(n.machine.power_if_cleared(&n.cluster, &mut n.out))
+    };
     EndMaintenance {} -> Result<(), Error> = n.machine.retry(&n.cluster, &mut n.out);
     /// Gives a machine in maintenance its own name and credentials.
     AdoptMachine { given: Adopt } -> Result<String, Error>
@@ -207,10 +210,14 @@ commands! { n:
         n.pump();
     };
     /// Moves volumes for an operator with these grants.
-    MoveFiles { owner: Owner, to: Option<String>, grants: records::Grants }
+    MoveFiles { owner: Owner, to: Option<String>, is_forced: bool, grants: records::Grants }
         -> Result<(String, Vec<Owner>), Error> = {
         n.volumes.check_move(&owner, &grants, &n.cluster, &n.pods)?;
-        n.volumes.order_move(&owner, to.as_deref(), &n.cluster, &n.pods)
+        let ordered = n.volumes.order_move(&owner, to.as_deref(), &n.cluster, &n.pods)?;
+        if is_forced {
+            n.volumes.force_move(&owner);
+        }
+        Ok(ordered)
     };
     CopyFiles { owner: Owner, copy: Copy } -> Result<(), Error>
         = n.volumes.order_copy(&owner, copy, &n.cluster, &n.pods);
@@ -280,6 +287,9 @@ commands! { n:
         = n.volumes.begin_move(&owner, &to, &n.cluster, &n.pods, &mut n.out);
     MoveProgress { owner: Owner, progress: String } -> ()
         = n.volumes.set_progress(&owner, &progress);
+    /// Asks the disruption gate whether the pods of a moving group may stop.
+    PermitMove { owner: Owner } -> Result<Option<String>, Error>
+        = n.volumes.permit_move(&owner, &mut n.cluster, &n.pods, &mut n.out);
     /// Stops the pods of a moving group, so that its volumes no longer change.
     StopForMove { owner: Owner } -> Result<oneshot::Receiver<()>, Error> = {
         let stopped = n.volumes.stop_for_move(&owner, &n.cluster, &n.pods, &mut n.out);

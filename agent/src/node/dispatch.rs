@@ -45,6 +45,7 @@ impl Node {
                     cluster.step_sched(sched::Input::Leave { claim: &claim }, out)
                 }
                 Effect::Drain(drain) => cluster.step_sched(sched::Input::Drain(drain), out),
+                Effect::Depart(how) => cluster.step_sched(sched::Input::Depart(how), out),
                 Effect::Devices(names) => cluster.step_sched(sched::Input::Devices(names), out),
                 Effect::LostSites(sites) => cluster.step_sched(sched::Input::LostSites(sites), out),
                 Effect::Write { key, body } => cluster.write(&key, body, out),

@@ -1,5 +1,6 @@
 //! The machine under the node: its supervisor (PID 1 or systemd), cordon and drain, shutdown.
 
+mod availability;
 mod operations;
 
 use std::net::SocketAddr;
@@ -17,6 +18,7 @@ use setup::boot_facts::{self, Boot, Net};
 use setup::config::{NodeConfig, NodeFile};
 use setup::host;
 use tokio::sync::oneshot;
+use wiring::availability::Availability;
 use wiring::shutdown::{self, Purpose, Shutdown};
 
 use super::outbox::Effect;
@@ -115,10 +117,9 @@ pub struct Machine {
     file_path: PathBuf,
     /// Why the node runs no pods and waits for an operator.
     maintenance: Option<String>,
-    /// Cordon, drain, or empty for neither; `None` until restored from the map or set.
-    availability: Option<String>,
-    /// Its pods move away for a reboot. A cordon stays meanwhile, so that it outlives the reboot.
-    is_due_to_reboot: bool,
+    availability: Availability,
+    /// What PID 1 is asked to do once the node is cleared.
+    due_power: Option<initd::machine::Power>,
     kernel_confirmed: bool,
     healthy_since_us: Option<u64>,
     name_conflict_until_us: u64,
@@ -168,8 +169,8 @@ impl Machine {
             file,
             file_path,
             maintenance: maintenance.map(str::to_owned),
-            availability: None,
-            is_due_to_reboot: false,
+            availability: Availability::default(),
+            due_power: None,
             kernel_confirmed: false,
             healthy_since_us: None,
             name_conflict_until_us: 0,
@@ -187,13 +188,14 @@ impl Machine {
         self.supervisor.link.as_ref()
     }
 
+    /// Whether its volumes move away.
     pub(super) fn is_draining(&self) -> bool {
-        self.availability.as_deref() == Some(sched::record::DRAIN)
+        self.availability.moves_volumes()
     }
 
     /// Whether its pods move away, with or without their volumes.
     pub(super) fn is_evicting(&self) -> bool {
-        self.is_draining() || self.is_due_to_reboot
+        self.availability.evicts()
     }
 
     pub(crate) fn is_kernel_confirmed(&self) -> bool {
@@ -237,8 +239,8 @@ impl Machine {
         record.kernel = facts.kernel.clone();
         record.image = facts.image.clone();
         record.booted_ms = facts.booted_ms;
-        record.availability = self.availability.clone().unwrap_or_default();
         record.auto_rebalance = config.auto_rebalance;
+        self.availability.describe(record);
         record.stays = self.shutdown.stays();
         record.phase = self.supervisor.phase.clone();
         record.kernel_confirmed = self.kernel_confirmed;
@@ -281,6 +283,7 @@ impl Machine {
         if now_us >= self.name_conflict_until_us {
             out.clear_condition(ConditionReason::NodeNameConflict);
         }
+        self.check_availability(cluster, out);
         self.check_address(cluster, out);
         self.check_uuid(cluster, out);
         self.check_kernel_trial(now_us, cluster);

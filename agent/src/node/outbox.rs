@@ -37,6 +37,7 @@ pub(super) enum Effect {
         claim: String,
     },
     Drain(bool),
+    Depart(sched::Departure),
     /// The counted devices of this machine: names by kind.
     Devices(BTreeMap<String, Vec<String>>),
     /// The joined sites that no gateway reaches.

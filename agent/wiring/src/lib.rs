@@ -13,6 +13,7 @@
 
 pub mod addresses;
 mod app;
+pub mod availability;
 pub mod floating;
 pub mod hosts;
 pub mod images;
@@ -199,6 +200,7 @@ pub fn shutdown_step(shell: &mut impl Shell, input: shutdown::Input) {
     for action in out {
         match action {
             Action::Move => {
+                shell.feed_sched(sched::Input::Depart(sched::Departure::SHUTDOWN));
                 shell.feed_sched(sched::Input::Drain(true));
                 watch_shutdown(shell);
             }

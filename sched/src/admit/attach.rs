@@ -4,6 +4,7 @@
 use compact::{BTreeMap, BTreeSet};
 
 use super::{Admit, LocalPod, Phase};
+use crate::api::Permit;
 use crate::place::{Placement, Tally};
 use crate::spec::{Kind, NetworkAccess};
 use crate::turn::Turn;
@@ -36,7 +37,7 @@ impl Admit {
         for (volume, intent) in &before {
             let mut epochs = turn.view.nodes.keys().map(|n| turn.view.has_attached(n, *volume));
             let is_outbid = epochs.any(|epoch| epoch > Some(intent.epoch));
-            if is_outbid || self.can_hand_over(turn, *volume) {
+            if is_outbid || (self.can_hand_over(turn, *volume) && self.may_stop(turn, *volume)) {
                 self.stop_users(turn, *volume);
             }
             if self.users(*volume).next().is_none() {
@@ -117,6 +118,18 @@ impl Admit {
         }
     }
 
+    /// Asks the gate for the users of a volume, unless this node cannot serve it anyway.
+    fn may_stop(&mut self, turn: &Turn<'_>, volume: u64) -> bool {
+        let mut records = turn.view.volumes.records.iter();
+        let set = records.find(|(owner, _)| owner.hash() == volume).map(|(_, it)| it.replica_set);
+        let report = set.and_then(|set| self.record.as_ref()?.replicas.get(&set));
+        if report.is_some_and(|report| !report.can_serve) {
+            return true;
+        }
+        self.ask_for_users(turn.now_us, volume, &|pod| pod.attachments.contains(&volume));
+        self.gate.permit(volume) == Permit::Granted
+    }
+
     /// Whether the pods of a volume should stop, and all of them can start again elsewhere. The
     /// cause is a drain, or a replicated volume that the other copy is to serve.
     fn can_hand_over(&self, turn: &Turn<'_>, volume: u64) -> bool {
@@ -137,7 +150,8 @@ fn fits_elsewhere(view: &View, pod: &LocalPod) -> bool {
         spec.replicated_volumes(slot).any(|owner| !view.serving_nodes(&owner).contains(node))
     };
     let avoid = &|node: &str| node == view.me || lacks_copy(node);
-    let tally = &Tally::new(view, key, spec, &|_| true);
+    let is_here = |id: &str| view.claim(id).is_some_and(|claim| claim.record.node == view.me);
+    let tally = &Tally::new(view, key, spec, &is_here);
     let placement = Placement { view, key, spec, slot, tally, avoid, moves: true };
     // A job would start over, and a pod with files on this disk moves with them.
     spec.kind == Kind::Service && !spec.is_pinned() && placement.pick().is_some()

@@ -11,12 +11,13 @@
 //! A pod that has promised to stay does not stop before the requester has decided, so enough
 //! replicas remain whichever messages are lost or late. Of two pods that want to leave at once, the
 //! lower slot goes first. A coordinator that stops all replicas at once, or repeats itself, gets no
-//! more than the signed budget.
+//! more than the signed budget. The node's own [gate](super::gate) asks in the same way.
 
 use compact::{BTreeMap, BTreeSet, Sort as _};
 
 use super::{Admit, LocalPod, Phase};
 use crate::app::{App, Spread};
+use crate::budget;
 use crate::msg::Message;
 use crate::place::fits;
 use crate::record::{ClaimRecord, ClaimState};
@@ -28,7 +29,7 @@ use crate::view::{AppKey, ClaimView, View};
 pub(super) const PROMISE_US: u64 = 3_000_000;
 /// The requester decides within this time or asks again. The gap to [`PROMISE_US`] covers clock
 /// drift.
-const DECIDE_US: u64 = 2_000_000;
+pub(super) const DECIDE_US: u64 = 2_000_000;
 /// The retry interval for unanswered requests.
 const ASK_AGAIN_MS: u64 = 100;
 /// A duplicate that appears this long after our pod, on a node that was present throughout, cannot
@@ -45,8 +46,8 @@ const SLOTS_MAX: usize = 256;
 /// The state of a pod that waits for promises.
 #[derive(Debug)]
 pub(super) struct Leave {
-    /// The node that ordered the stop.
-    coordinator: String,
+    /// The node that ordered the stop; `None` if the gate asks.
+    coordinator: Option<String>,
     /// Identifies the round; answers to others are ignored.
     round: u64,
     /// When this round began; 0 while the pod has itself promised to stay.
@@ -58,7 +59,7 @@ pub(super) struct Leave {
 }
 
 impl LocalPod {
-    fn serves(&self) -> bool {
+    pub(super) fn serves(&self) -> bool {
         self.record.ready && self.phase == Phase::Active
     }
 
@@ -86,12 +87,31 @@ impl Admit {
         if !self.has_reason(turn, key, app, local_pod) {
             return turn.send(from, Message::Stays { claim: id.to_owned() });
         }
-        let coordinator = from.to_owned();
+        self.begin_leave(turn, key, app, id, Some(from.to_owned()));
+    }
+
+    /// The gate wants to know whether the app can spare a pod.
+    pub(super) fn collect_promises(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: &AppKey,
+        app: &mut App,
+        id: &str,
+    ) {
+        self.begin_leave(turn, key, app, id, None);
+    }
+
+    fn begin_leave(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: &AppKey,
+        app: &mut App,
+        id: &str,
+        coordinator: Option<String>,
+    ) {
+        let Some(pod) = self.local_pods.get_mut(id).filter(|it| it.leave.is_none()) else { return };
         let answers = BTreeMap::new();
-        let leave = Leave { coordinator, round: 0, asked_us: 0, ask_at: 0, answers };
-        if let Some(local_pod) = self.local_pods.get_mut(id) {
-            local_pod.leave = Some(leave);
-        }
+        pod.leave = Some(Leave { coordinator, round: 0, asked_us: 0, ask_at: 0, answers });
         self.request_promises(turn, key, app, id);
     }
 
@@ -168,7 +188,10 @@ impl Admit {
 
     /// Begins a round: requests promises from every node with ready pods of the app.
     fn request_promises(&mut self, turn: &mut Turn<'_>, key: &AppKey, app: &mut App, id: &str) {
-        let reason = |m: &LocalPod| !m.serves() || self.has_reason(turn, key, app, m);
+        let reason = |m: &LocalPod| {
+            let is_own_wish = m.leave.as_ref().is_some_and(|leave| leave.coordinator.is_none());
+            is_own_wish || !m.serves() || self.has_reason(turn, key, app, m)
+        };
         if !self.local_pods.get(id).is_some_and(reason) {
             // The drain ended or the update was rolled back meanwhile.
             return self.stays(turn, id);
@@ -211,7 +234,8 @@ impl Admit {
         }
         let mut slots = Vec::new();
         for (id, local_pod) in &mut self.local_pods {
-            if id == claim || !key.owns(&local_pod.record) || !local_pod.serves() {
+            let stays = local_pod.serves() && !self.gate.has_spared(&local_pod.record);
+            if id == claim || !key.owns(&local_pod.record) || !stays {
                 continue;
             }
             let goes_first = (local_pod.record.slot, id.as_str()) < (slot, claim);
@@ -275,7 +299,16 @@ impl Admit {
             return;
         }
         let Some(spec) = app.wanted().cloned() else { return self.leave_now(turn, id) };
-        if enough(turn, key, app, &spec, local_pod.record.slot, &leave.answers) {
+        let is_update = local_pod.record.template != app.template && !spec.update.paused;
+        // The autoscaler's count is not signed, so no coordinator may raise a budget by it.
+        let needed = match leave.coordinator {
+            None => budget::needed(turn.view, app, turn.me()),
+            Some(_) if is_update => spec.replicas.saturating_sub(spec.unavailable()),
+            Some(_) => spec.replicas.saturating_sub(budget::of_moves(&spec, spec.replicas)),
+        };
+        let replicas = if leave.coordinator.is_none() { app.slots().end } else { spec.replicas };
+        if enough(turn, key, app, &spec, (needed, replicas), local_pod.record.slot, &leave.answers)
+        {
             self.leave_now(turn, id);
         } else if leave.answers.values().all(Option::is_some) {
             self.stays(turn, id);
@@ -284,18 +317,19 @@ impl Admit {
 
     fn leave_now(&mut self, turn: &mut Turn<'_>, id: &str) {
         self.release(turn, id);
-        if let Some(local_pod) = self.local_pods.get_mut(id) {
-            local_pod.leave = None;
+        let Some(local_pod) = self.local_pods.get_mut(id) else { return };
+        match local_pod.leave.take() {
+            Some(Leave { coordinator: None, .. }) => self.gate.spare(&local_pod.record),
+            _ => self.stop(turn, id),
         }
-        self.stop(turn, id);
     }
 
     /// Keeps the pod, because too few others promised to stay.
     fn stays(&mut self, turn: &mut Turn<'_>, id: &str) {
         self.release(turn, id);
         let leave = self.local_pods.get_mut(id).and_then(|m| m.leave.take());
-        if let Some(leave) = leave {
-            turn.send(&leave.coordinator, Message::Stays { claim: id.to_owned() });
+        if let Some(coordinator) = leave.and_then(|leave| leave.coordinator) {
+            turn.send(&coordinator, Message::Stays { claim: id.to_owned() });
         }
     }
 
@@ -329,27 +363,26 @@ fn is_duplicated(view: &View, key: &AppKey, local_pod: &LocalPod) -> bool {
     })
 }
 
-/// Whether the app can spare this pod: promised pods serve its slot, or as many slots as the signed
-/// budget requires.
+/// Whether the app can spare this pod: promised pods serve its slot, or `needed` of its slots.
 fn enough(
     turn: &Turn<'_>,
     key: &AppKey,
     app: &mut App,
     spec: &Spec,
+    (needed, replicas): (u32, u32),
     slot: u32,
     answers: &BTreeMap<String, Option<Vec<u32>>>,
 ) -> bool {
-    let needed = spec.replicas.saturating_sub(spec.unavailable());
     let cap = promise_cap(turn, key, app, spec);
     let mut promises: Vec<(&[u32], usize)> = Vec::new();
     for (node, slots) in answers {
         let Some(slots) = slots else { continue };
         promises.push((slots, if node == turn.me() { usize::MAX } else { cap(node) }));
     }
-    let without = served(&promises, spec.replicas);
+    let without = served(&promises, replicas);
     let own = [slot];
     promises.push((&own, 1));
-    without >= needed as usize || without >= served(&promises, spec.replicas)
+    without >= needed as usize || without >= served(&promises, replicas)
 }
 
 /// Counts the served slots, with a cap on each node's promises. Slots with few promisers are

@@ -158,7 +158,7 @@ impl Admit {
         let is_home = homes.as_ref().is_some_and(|homes| homes.contains(turn.me()));
         let is_only_copy = |owner| turn.view.serving_nodes(&owner).len() == 1;
         let must_stay = spec.is_pinned() || spec.replicated_volumes(offer.slot).any(is_only_copy);
-        if self.drain && !(is_home && must_stay) {
+        if self.gate.is_vacated() || (self.drain && !(is_home && must_stay)) {
             return Err(Refusal::Draining);
         }
         if record.cordoned() && !is_home {

@@ -58,7 +58,8 @@ impl Turn<'_> {
         let mut extra: u32 = slots.values().map(Slot::extra).sum();
         let under_way = slots.values().filter(|slot| slot.under_way()).count();
         let at_once = active.spec.parallelism.unwrap_or(u32::MAX) as usize;
-        let mut budget = at_once.saturating_sub(under_way);
+        let share = self.view.cold_start_share(app, &active.spec).map(|share| share as usize);
+        let mut budget = at_once.min(share.unwrap_or(usize::MAX)).saturating_sub(under_way);
         let quota = coordination.restriction.as_ref();
         let allowed = |number: &u32| quota.is_none_or(|quota| quota.slots.contains(number));
         let waits = !coordination.waits.is_empty() && !quota.is_some_and(|quota| quota.newest);

@@ -6,6 +6,7 @@ use super::trial::first;
 use super::{OFFERS_MAX, RankedClaim, Slot};
 use crate::api::Event;
 use crate::app::{App, CoordinatorState};
+use crate::budget;
 use crate::place::Tally;
 use crate::reason::MoveReason;
 use crate::spec::Spec;
@@ -107,7 +108,9 @@ impl Turn<'_> {
             if waits && before.is_none() && old.ready {
                 continue;
             }
-            let affordable = !old.ready || available > replicas.saturating_sub(unavailable);
+            let is_update = !old.current && before.is_none();
+            let budget = if is_update { unavailable } else { budget::of_moves(&spec, replicas) };
+            let affordable = !old.ready || available > replicas.saturating_sub(budget);
             if affordable && self.would_fit(key, &spec, coordination, tally, *number, old) {
                 self.moving(key, *number, old);
                 self.stop(key, coordination, &old.id, &old.node);

@@ -91,7 +91,7 @@ impl Placement<'_> {
         let cost = |(name, node)| {
             let name: &String = name;
             filter.eligible(name, node).and_then(|()| filter.permits(name, node)).ok()?;
-            self.check_skew(node, &floors).ok().filter(|()| !(self.avoid)(name))?;
+            filter.check_skew(node, &floors).ok().filter(|()| !(self.avoid)(name))?;
             let claims = self.view.claims_on(name).collect::<Vec<_>>();
             let devices = need.devices.keys().map(|kind| (kind.clone(), node.free_devices(kind)));
             let free = Resources { amounts: node.free(), devices: devices.collect() };

@@ -1,5 +1,6 @@
 //! Chooses among the feasible nodes: the emptiest domain of each spread level, then the fewest pods
-//! of the app, then the best fit of a sample.
+//! of the app, then the best fit of a sample. Nodes without a spread's label are no domain: they
+//! only get as many pods as the others have. Sick nodes come last.
 //!
 //! Nodes are filtered and grouped by their domains once for a batch of slots. Each slot then costs
 //! a few passes over the groups, and one over the nodes of a group.
@@ -31,6 +32,8 @@ struct Candidate<'a> {
 struct Group<'a> {
     /// By level, an index into [`Level::domains`].
     domains: Vec<usize>,
+    /// Its nodes have a hardware alert.
+    is_sick: bool,
     /// Those of them that would take a pod but for the spread.
     candidates: Vec<Candidate<'a>>,
 }
@@ -49,26 +52,30 @@ struct Domain {
 struct Level<'a> {
     ids: BTreeMap<&'a str, usize>,
     domains: Vec<Domain>,
+    /// The index that stands for the nodes without the label, if others have it.
+    unlabelled: Option<usize>,
 }
 
 /// The eligible nodes, by failure domain.
 struct Topology<'a> {
     levels: Vec<Level<'a>>,
     groups: Vec<Group<'a>>,
-    /// The index of each group, by its domains.
-    group_ids: BTreeMap<Vec<usize>, usize>,
+    /// The index of each group, by its domains and its health.
+    group_ids: BTreeMap<(Vec<usize>, bool), usize>,
+    /// The slot's files are on one node, whatever a hard spread says.
+    is_pinned: bool,
 }
 
 impl<'a> Topology<'a> {
     /// The index of the group with these labels, which is added if it is new.
-    fn group(&mut self, labels: &[&'a str]) -> usize {
+    fn group(&mut self, labels: &[&'a str], is_sick: bool) -> usize {
         let id = |(level, label): (&mut Level<'a>, &&'a str)| {
             let next = level.ids.len();
             *level.ids.entry(label).or_insert(next)
         };
         let domains = self.levels.iter_mut().zip(labels).map(id).collect();
-        *self.group_ids.entry(domains).or_insert_with_key(|domains| {
-            self.groups.push(Group { domains: domains.clone(), candidates: Vec::new() });
+        *self.group_ids.entry((domains, is_sick)).or_insert_with_key(|(domains, _)| {
+            self.groups.push(Group { domains: domains.clone(), is_sick, candidates: Vec::new() });
             self.groups.len() - 1
         })
     }
@@ -83,11 +90,11 @@ impl Placement<'_> {
     /// Nodes for as many of these slots as fit, in order. Slots with files need a placement each.
     pub(crate) fn pick_many(&self, slots: &[u32]) -> Vec<String> {
         let needs = Amounts::of_spec(self.spec);
-        let Topology { mut levels, mut groups, .. } = self.topology();
+        let Topology { mut levels, mut groups, is_pinned, .. } = self.topology();
         let mut nodes = Vec::new();
         for slot in slots {
-            let Some(group) = self.emptiest(&groups, &levels) else { break };
-            let Group { domains, candidates } = &mut groups[group];
+            let Some(group) = self.next_group(&groups, &levels, is_pinned) else { break };
+            let Group { domains, candidates, .. } = &mut groups[group];
             let Some(best) = self.best(candidates, needs, *slot) else { break };
             let chosen = &mut candidates[best];
             chosen.pods += 1;
@@ -114,7 +121,11 @@ impl Placement<'_> {
     fn topology(&self) -> Topology<'_> {
         let (filter, spread) = (self.constraints(), &self.spec.place.spread);
         let levels = spread.iter().map(|_| Level::default()).collect();
-        let mut topology = Topology { levels, groups: Vec::new(), group_ids: BTreeMap::new() };
+        let (groups, group_ids) = Default::default();
+        let mut topology = Topology { levels, groups, group_ids, is_pinned: filter.is_pinned() };
+        // Crowding a few healthy nodes would be the greater risk.
+        let sick = self.view.nodes.values().filter(|node| node.is_sick && node.live()).count();
+        let avoids_sick = sick * 2 <= self.view.live();
         let mut own = self.tally.nodes().map(|node| (node, self.tally.on(node))).peekable();
         // The last node's labels and group: nodes of one rack are usually named alike.
         let (mut labels, mut last) = (vec![""; spread.len()], None);
@@ -130,7 +141,10 @@ impl Placement<'_> {
                     last = None;
                 }
             }
-            let group = *last.get_or_insert_with(|| topology.group(&labels));
+            let group = match node.is_sick && avoids_sick {
+                true => topology.group(&labels, true),
+                false => *last.get_or_insert_with(|| topology.group(&labels, false)),
+            };
             let room = eligible.and_then(|()| filter.permits(name, node));
             if let Ok(room) = room.and_then(|()| filter.room(name, node))
                 && !(self.avoid)(name)
@@ -142,6 +156,9 @@ impl Placement<'_> {
                 let room = if self.spec.place.unique_host { 1 } else { room };
                 topology.groups[group].candidates.push(Candidate { name, node, pods, taken, room });
             }
+        }
+        for level in topology.levels.iter_mut().filter(|level| level.ids.len() > 1) {
+            level.unlabelled = level.ids.get("").copied();
         }
         for at in 0..spread.len() {
             topology.levels[at].domains = self.domains(at, &topology);
@@ -159,6 +176,7 @@ impl Placement<'_> {
             domains[*id] = Domain { pods, order, weight: 0 };
         }
         let pairs = groups.iter().filter_map(|group| group.domains.get(at..at + 2));
+        let pairs = pairs.filter(|pair| Some(pair[1]) != levels[at + 1].unlabelled);
         for pair in pairs.collect::<BTreeSet<_>>() {
             domains[pair[0]].weight += 1;
         }
@@ -166,21 +184,39 @@ impl Placement<'_> {
     }
 
     /// The index of the group that gets the next pod.
-    fn emptiest(&self, groups: &[Group<'_>], levels: &[Level<'_>]) -> Option<usize> {
-        let domain = |group: &usize, at: usize| &levels[at].domains[groups[*group].domains[at]];
+    fn next_group(
+        &self,
+        groups: &[Group<'_>],
+        levels: &[Level<'_>],
+        is_pinned: bool,
+    ) -> Option<usize> {
         let mut left: Vec<usize> = (0..groups.len()).collect();
         left.retain(|group| !groups[*group].candidates.is_empty());
-        for (at, spread) in self.spec.place.spread.iter().enumerate().filter(|(_, s)| s.hard) {
-            let most = levels[at].domains.iter().map(|d| d.pods).min()? + spread.max_skew;
-            left.retain(|group| domain(group, at).pods < most);
+        for (at, (spread, level)) in self.spec.place.spread.iter().zip(levels).enumerate() {
+            if !spread.hard || is_pinned {
+                continue;
+            }
+            let is_domain = |id: usize| Some(id) != level.unlabelled;
+            let domains = level.domains.iter().enumerate().filter(|(id, _)| is_domain(*id));
+            let most = domains.map(|(_, domain)| domain.pods).min()? + spread.max_skew;
+            left.retain(|group| {
+                let id = groups[*group].domains[at];
+                is_domain(id) && level.domains[id].pods < most
+            });
         }
-        // Filled after one more, in millionths of a pod for each sub-domain.
-        let filled = |d: &Domain| ((u64::from(d.pods) + 1) * 1_000_000 / d.weight.max(1), d.order);
-        for at in 0..levels.len() {
-            let emptiest = *left.iter().min_by_key(|group| filled(domain(group, at)))?;
-            left.retain(|group| groups[*group].domains[at] == groups[emptiest].domains[at]);
+        if left.iter().any(|group| !groups[*group].is_sick) {
+            left.retain(|group| !groups[*group].is_sick);
         }
-        left.pop()
+        let is_labelled = |group: &usize| {
+            levels.iter().zip(&groups[*group].domains).all(|(it, id)| Some(*id) != it.unlabelled)
+        };
+        let (labelled, unlabelled) = left.into_iter().partition(is_labelled);
+        let choices = [labelled, unlabelled].map(|left| emptiest(left, groups, levels));
+        let fewest = |group: &usize| groups[*group].candidates.iter().map(|it| it.pods).min();
+        match choices {
+            [Some(labelled), Some(other)] if fewest(&other) < fewest(&labelled) => Some(other),
+            [labelled, other] => labelled.or(other),
+        }
     }
 
     /// The index of the best candidate for a slot.
@@ -217,4 +253,16 @@ impl Placement<'_> {
             if self.spec.containers.iter().all(|c| local(&c.image)) { LOCALITY } else { 0 };
         cpu.max(memory) - (cpu - memory).abs() / 2 + locality
     }
+}
+
+/// Of these groups, the one in the emptiest domain of each level.
+fn emptiest(mut left: Vec<usize>, groups: &[Group<'_>], levels: &[Level<'_>]) -> Option<usize> {
+    let domain = |group: &usize, at: usize| &levels[at].domains[groups[*group].domains[at]];
+    // Filled after one more, in millionths of a pod for each sub-domain.
+    let filled = |d: &Domain| ((u64::from(d.pods) + 1) * 1_000_000 / d.weight.max(1), d.order);
+    for at in 0..levels.len() {
+        let emptiest = *left.iter().min_by_key(|group| filled(domain(group, at)))?;
+        left.retain(|group| groups[*group].domains[at] == groups[emptiest].domains[at]);
+    }
+    left.pop()
 }

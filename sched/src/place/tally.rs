@@ -22,7 +22,8 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Counts the live claims of an app, except those that `leaving` selects by id.
+    /// Counts the live claims of an app, except those that `leaving` selects by id. A replica with
+    /// local volumes also counts while it is down, because it returns to them.
     pub(crate) fn new(
         view: &View,
         key: &AppKey,
@@ -36,15 +37,23 @@ impl Tally {
             planned: BTreeMap::new(),
             rules: affinity::rules(view, key, spec),
         };
+        let mut down = BTreeSet::from_iter(0..if spec.has_data() { spec.replicas } else { 0 });
         for claim in view.claims_of(key) {
             let r = &claim.record;
-            if !r.holds() || !view.is_live(r) {
+            let is_up = r.holds() && view.is_live(r);
+            if !down.is_empty() && (is_up || leaving(&r.id)) {
+                down.remove(&r.slot);
+            }
+            if !is_up {
                 continue;
             }
             tally.occupied.insert(r.node.clone());
             if r.state != ClaimState::Stopping && !leaving(&r.id) {
                 tally.restore(view, spec, &r.node);
             }
+        }
+        for home in down.into_iter().filter_map(|slot| view.local_homes(spec, slot)?.pop_first()) {
+            tally.restore(view, spec, home);
         }
         tally
     }
@@ -98,6 +107,12 @@ impl Tally {
 
     pub(crate) fn domain(&self, level: usize, domain: &str) -> u32 {
         self.domains[level].get(domain).copied().unwrap_or(0)
+    }
+
+    /// The domain of a level that has the most pods, and their number.
+    pub(crate) fn fullest(&self, level: usize) -> Option<(&str, u32)> {
+        let domains = self.domains[level].iter().filter(|(domain, _)| !domain.is_empty());
+        domains.map(|(domain, pods)| (domain.as_str(), *pods)).max_by_key(|(_, pods)| *pods)
     }
 
     /// Nodes with pods that count.

@@ -59,6 +59,7 @@ impl Sched {
             app.generation == 0 && app.rollouts.is_empty() && app.terms.is_empty() && !claims;
         app.apply_submission(generation, spec, fallback, stopped);
         app.received_us = now_us;
+        self.watch_spreads(now_us, Some(&key));
         self.learn_completions(&key);
         self.catalog(now_us, &key);
         self.update_coordination(now_us, &key, if fresh { 0 } else { now_us });

@@ -114,6 +114,11 @@ impl Sched {
                 }
             }
             Message::Stays { claim } => self.claim_stays(now_us, from, &claim),
+            Message::Depart { round } => {
+                let mut turn = turn!(self, now_us, wall_ms, rng, out);
+                self.admit.handle_departure(&mut turn, from, round);
+            }
+            Message::Remains { round, stays } => self.admit.handle_remains(from, round, stays),
             Message::Ping { nonce } => {
                 let mut turn = turn!(self, now_us, wall_ms, rng, out);
                 turn.send(from, Message::Pong { nonce });
@@ -225,6 +230,7 @@ impl Sched {
             self.daemons_dirty |= local_pod.record.daemon;
             let body = crate::msg::brief(&local_pod.shown());
             self.review_affinity(now_us);
+            self.watch_spreads(now_us, Some(&key));
             self.settle_later(now_us, &key);
             self.report_to_coordinator(now_us, &key, Message::Status { body }, out);
         }

@@ -52,8 +52,11 @@ impl Sched {
             self.view.review_paths();
             self.recount_daemons(now_us);
             self.review_affinity(now_us);
+            self.review_spreads_soon(now_us);
         }
         if state == MemberState::Dead {
+            let window_us = (self.config.mass_window_ms + self.config.mass_hold_ms) * 1000;
+            self.guard.is_one_rack = self.view.has_lost_one_rack(now_us.saturating_sub(window_us));
             if was_live
                 && self.guard.hold(&self.config, now_us, self.live, self.view.voters()).is_none()
             {
@@ -90,9 +93,10 @@ impl Sched {
     }
 
     /// A node's record changed; `before` is what [`Node::standing`](crate::view::Node) was.
-    pub(super) fn node_changed(&mut self, at_us: u64, name: &str, before: (bool, bool)) {
+    pub(super) fn node_changed(&mut self, at_us: u64, name: &str, before: [bool; 3]) {
         self.recount_daemons(at_us);
         self.review_affinity(at_us);
+        self.review_spreads_soon(at_us);
         if self.view.nodes.get(name).is_some_and(|node| node.standing() != before) {
             self.wake_all(at_us);
         } else {

@@ -10,6 +10,7 @@ use crate::paths::Port;
 use crate::place::{Placement, Reject, Tally, fits};
 use crate::sched::Sched;
 use crate::spec::{BuildFeature, Demand, Kind, Spec, VOLUMES_LEVEL};
+use crate::spread::breaks_text;
 use crate::status::reject_text;
 use crate::view::{Amounts, AppKey, Node};
 
@@ -227,12 +228,13 @@ impl Sched {
         let (key, slot) = (AppKey::new(&owner.namespace, &owner.app), owner.slot);
         let spec = self.apps.get(&key).and_then(|app| app.wanted());
         let spec = spec.ok_or_else(|| VolumeError::AppStopped { app: key.to_string() })?;
-        let of_slot = |id: &str| self.view.claim(id).is_some_and(|c| c.record.slot == slot);
-        let tally = &Tally::new(&self.view, &key, spec, &of_slot);
+        let tally = &self.tally_without(spec, owner, from);
+        let rejection = |node: &str| {
+            let spread = || self.spread_broken_by(spec, tally, (from, node)).map(breaks_text);
+            self.path_rejection(from, node).or_else(spread)
+        };
         let avoid = &|node: &str| {
-            node == from
-                || wanted.is_some_and(|wanted| node != wanted)
-                || self.path_rejection(from, node).is_some()
+            node == from || wanted.is_some_and(|wanted| node != wanted) || rejection(node).is_some()
         };
         let placement =
             Placement { view: &self.view, key: &key, spec, slot, tally, avoid, moves: true };
@@ -243,10 +245,15 @@ impl Sched {
                 let mut nodes = nodes.to_vec();
                 nodes.retain(|node| wanted.is_none_or(|wanted| *node == wanted));
                 if *reject == Reject::Avoided {
-                    rejections.extend(nodes.iter().map(|node| {
-                        let word = self.path_rejection(from, node);
-                        format!("{node}: {}", word.as_deref().unwrap_or(ALREADY_THERE))
-                    }));
+                    let mut by_word = BTreeMap::<_, Vec<&str>>::new();
+                    for node in nodes {
+                        let word = rejection(node).filter(|_| node != from);
+                        by_word.entry(word.unwrap_or(ALREADY_THERE.into())).or_default().push(node);
+                    }
+                    let line = |(word, nodes): (String, Vec<&str>)| {
+                        format!("{}: {word}", nodes.join(", "))
+                    };
+                    rejections.extend(by_word.into_iter().map(line));
                 } else if !nodes.is_empty() {
                     let word = reject_text(reject, spec, tally);
                     rejections.push(format!("{}: {word}", nodes.join(", ")));
@@ -450,8 +457,8 @@ impl Sched {
                 .saturating_sub(bytes_beside(record, class, &sizes));
             // Taints say nothing against a group whose apps tolerate them.
             Some(match needs.specs.is_empty() {
-                true => (!node.is_tainted, disk, memory),
-                false => (true, memory, disk),
+                true => (!node.is_tainted, !node.is_sick, disk, memory),
+                false => (true, !node.is_sick, memory, disk),
             })
         };
         feasible.iter().rev().max_by_key(score).map(|name| (*name).to_owned())

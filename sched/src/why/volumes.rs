@@ -131,7 +131,7 @@ impl Sched {
     }
 
     /// The volumes that would move with this one, which is on `node`.
-    fn group_on(&self, node: &str, owner: &Owner) -> Vec<Owner> {
+    pub(super) fn group_on(&self, node: &str, owner: &Owner) -> Vec<Owner> {
         self.volume_group(owner, &|other| self.holder(other) == Some(node))
     }
 

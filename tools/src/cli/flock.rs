@@ -108,6 +108,9 @@ pub struct Rotate {
 /// `quelea flock rebalance`.
 #[derive(Args, Debug)]
 pub struct Rebalance {
+    /// Also move replicas with their volumes, where that spreads their app better
+    #[arg(long)]
+    pub volumes: bool,
     /// Only show the moves
     #[arg(long)]
     pub dry_run: bool,

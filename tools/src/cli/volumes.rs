@@ -85,6 +85,9 @@ pub enum VolumeAction {
         /// Do not wait for the move to finish
         #[arg(long)]
         detach: bool,
+        /// Stop the pods even if their app's disruption budget forbids that
+        #[arg(long)]
+        force: bool,
     },
     /// Make a consistent copy of a named volume, or of a replica's volumes
     ///

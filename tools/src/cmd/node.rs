@@ -330,7 +330,7 @@ pub(super) async fn rebalance(
     format: Format,
     args: &cli::Rebalance,
 ) -> Result<()> {
-    let moves = rebalance::plan(context).await?;
+    let moves = rebalance::plan(context, args.volumes).await?;
     if moves.is_empty() && matches!(format, Format::Table | Format::Wide) {
         println!("nothing to rebalance: no move of a replica would even out the load on the nodes");
         return Ok(());

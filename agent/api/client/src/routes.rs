@@ -342,7 +342,8 @@ routes! {
         Failover, failover(): GET "/v1/failover", Read, Never,
             "" => "the effect of each node's failure";
         /// Lists the moves that would balance the flock.
-        Rebalance, rebalance(): GET "/v1/rebalance", Read, Never, "" => "the proposed pod moves";
+        Rebalance, rebalance(): GET "/v1/rebalance",
+            Read, Never, "?volumes" => "the proposed pod moves";
         /// Has a pod of this node replaced on another node.
         MovePod, move_pod(): POST "/v1/node/move",
             Grant(Verb::Node), Entry("rebalance", "node/{self}"),

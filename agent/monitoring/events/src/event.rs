@@ -402,6 +402,9 @@ Event, EventReason, Type;
     /// The machine keeps running.
     PowerRequestRefused: Warning { error: String }
         = "init (PID 1) refused the power or upgrade request: {error}; the machine keeps running";
+    /// An order to reboot or power off has waited for a disruption budget in vain.
+    PowerRequestExpired: Warning { reason: String }
+        = "gave up the reboot or power-off, because {reason}; the machine keeps running";
     /// PID 1 has begun to shut the machine down.
     ShutdownStarted: Normal { action: &'static str, within_ms: u64 }
         = "draining the node for {action} in at most {within_ms} ms";

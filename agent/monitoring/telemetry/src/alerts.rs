@@ -23,6 +23,7 @@ pub const NODE: &str = "NodeDown";
 pub const PATH: &str = "PortUnreachable";
 pub const PUBLISH: &str = "PublishFailing";
 pub const REPLICATION: &str = "VolumeDegraded";
+pub const SPREAD: &str = "SpreadBroken";
 pub const TASK: &str = "TaskFailing";
 pub const UPDATE: &str = "UpdateFailed";
 // One node observes each of these.
@@ -33,7 +34,7 @@ pub const DISK: &str = "DiskFilling";
 pub const FILE: &str = "MountedFileChanged";
 pub const LIMIT: &str = "LimitReached";
 pub const VOLUME: &str = "VolumeFilling";
-pub const NAMES: [&str; 18] = [
+pub const NAMES: [&str; 19] = [
     APP,
     BACKUP,
     CERTIFICATE,
@@ -46,6 +47,7 @@ pub const NAMES: [&str; 18] = [
     KEY,
     PATH,
     PUBLISH,
+    SPREAD,
     TASK,
     UPDATE,
     COPY,

@@ -1,4 +1,4 @@
-//! Operators' commands for a machine: cordon, drain, power, upgrade, adoption.
+//! Operators' commands for a machine: requests to PID 1, upgrade, adoption.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,6 @@ use client::types::Adopt;
 use events::Event;
 use initd::init::link::ToInit;
 use initd::machine::Power;
-use sched::record::{CORDON, DRAIN, REBOOT};
 use setup::adopt;
 use setup::boot_facts;
 use setup::upgrade::{Order, UpgradeReceiver};
@@ -21,71 +20,14 @@ use crate::node::{Cluster, Error, Outbox};
 const WAITERS_MAX: usize = 8;
 
 impl Machine {
-    fn apply_availability(&mut self, wish: &str, out: &mut Outbox) {
-        self.is_due_to_reboot = wish == REBOOT;
-        if !self.is_due_to_reboot || self.availability.as_deref() != Some(CORDON) {
-            self.availability = Some(wish.to_owned());
-        }
-        out.push(Effect::Drain(
-            self.is_evicting() || self.in_maintenance() || self.shutdown.moves_away(),
-        ));
-        out.republish();
-    }
-
-    /// Restores a cordon or drain from this node's record of before the restart.
-    pub(crate) fn restore_availability(&mut self, cluster: &Cluster, out: &mut Outbox) {
-        let Some(record) = cluster.nodes.get(cluster.name()) else { return };
-        let wish = &record.availability;
-        if record.boot < cluster.boot()
-            && self.availability.is_none()
-            && !["", REBOOT].contains(&&**wish)
-        {
-            out.event("machine", Event::AvailabilityRestored { availability: wish.clone() });
-            self.apply_availability(wish, out);
-        }
-    }
-
-    /// Cordons or drains this node; an empty `wish` uncordons it.
-    pub(crate) fn set_availability(&mut self, wish: &str, out: &mut Outbox) -> Result<(), Error> {
-        let event = match wish {
-            "" => Event::NodeUncordoned {},
-            CORDON => Event::NodeCordoned {},
-            DRAIN | REBOOT => Event::NodeDraining {},
-            _ => return Err(Error::InvalidAvailability { text: wish.into() }),
-        };
-        if self.availability.as_deref().unwrap_or_default() != wish {
-            out.event("machine", event);
-        }
-        self.apply_availability(wish, out);
-        Ok(())
-    }
-
-    /// Asks PID 1 to drain and stop the machine. The channel carries its refusal, if any.
-    pub(crate) fn power(
-        &mut self,
-        power: &str,
-        cluster: &Cluster,
-        out: &mut Outbox,
-    ) -> Result<oneshot::Receiver<String>, Error> {
-        let power = match Power::by_word(power) {
-            Some(power @ (Power::Off | Power::Reboot | Power::Halt)) => power,
-            _ => return Err(Error::InvalidPowerAction { text: power.into() }),
-        };
-        // PID 1 takes a second request as an order to kill the pods at once.
-        if self.shutdown.moves_away() {
-            return Err(Error::ShuttingDown { node: cluster.name().into() });
-        }
-        self.request(&ToInit::Power(power), power, cluster, out)
-    }
-
-    fn require_init(&self, cluster: &Cluster) -> Result<(), Error> {
+    pub(super) fn require_init(&self, cluster: &Cluster) -> Result<(), Error> {
         if self.link().is_some() {
             return Ok(());
         }
         Err(Error::ForeignInit { node: cluster.name().into() })
     }
 
-    fn request(
+    pub(super) fn request(
         &mut self,
         message: &ToInit,
         power: Power,

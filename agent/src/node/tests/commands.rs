@@ -102,9 +102,11 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
         }
         "SetAvailability" => {
             let wish = ["", "", "", "cordon", "drain", "sleep"].choose(rng).unwrap().to_string();
-            let _ = rig.command(SetAvailability { wish });
+            let _ = rig.command(SetAvailability::of(&wish));
         }
-        "RequestPower" => assert!(rig.command(RequestPower { power: "off".into() }).is_err()),
+        "RequestPower" => {
+            assert!(rig.command(RequestPower { power: "off".into(), is_forced: false }).is_err())
+        }
         "Admit" => assert!(rig.command(Admit { ticket: "none".into() }).is_err()),
         "EndMaintenance" => assert!(rig.command(EndMaintenance {}).is_err()),
         "AdoptMachine" => {
@@ -150,7 +152,8 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
         }
         "MoveFiles" => {
             let to = Some(to).filter(|_| rng.random());
-            let _ = rig.command(MoveFiles { owner, to, grants: Default::default() });
+            let _ =
+                rig.command(MoveFiles { owner, to, is_forced: false, grants: Default::default() });
         }
         "CopyFiles" => {
             let (run, whole, by_hand) = (Vec::new(), rng.random(), true);
@@ -191,6 +194,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             rig.command(EndResize { owner, result: Ok(Mark::default()) });
         }
         "BeginMove" => drop(rig.command(BeginMove { owner, to: "n2".into() })),
+        "PermitMove" => drop(rig.command(PermitMove { owner })),
         "MoveProgress" => rig.command(MoveProgress { owner, progress: "half of it".into() }),
         "StopForMove" => {
             moving.ordered.extend(rig.moves.try_iter().filter_map(|order| match order.what {
@@ -282,7 +286,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             rig.command(WriteBackupStatus { key, status: Some(Default::default()) });
         }
         "ForecastFailover" => drop(rig.command(ForecastFailover {})),
-        "PlanRebalance" => drop(rig.command(PlanRebalance {})),
+        "PlanRebalance" => drop(rig.command(PlanRebalance { with_volumes: true })),
         "MovePod" => drop(rig.command(MovePod { claim, to })),
         "ReportLoad" => {
             let load = sched::autoscale::Load { cpu_milli: rng.random(), ..Default::default() };
@@ -361,7 +365,7 @@ fn any_commands_in_any_order() {
             let owner = Owner { namespace: "default".into(), app: "kv".into(), slot };
             rig.command(EndMove { owner, result: Err(TransferError::AgentStopping) });
         }
-        rig.command(SetAvailability { wish: String::new() }).unwrap();
+        rig.command(SetAvailability::of("")).unwrap();
         for app in APPS {
             let _ = rig.put(&format!("s/default/{app}"), None);
         }

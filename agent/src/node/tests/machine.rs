@@ -19,6 +19,12 @@ fn with_init() -> Rig {
 }
 
 /// New messages to PID 1, except heartbeats.
+impl SetAvailability {
+    pub(super) fn of(wish: &str) -> Self {
+        Self { wanted: client::types::Availability { wish: wish.into(), ..Default::default() } }
+    }
+}
+
 fn told(rig: &mut Rig) -> Vec<ToInit> {
     let init = rig.init.as_ref().unwrap();
     let said = std::iter::from_fn(|| init.receive().unwrap());
@@ -30,10 +36,9 @@ fn a_drained_node_gives_its_pods_away_and_takes_none() {
     let mut rig = Rig::new();
     rig.up(&spec("web", "replicas = 2"), 2);
     rig.peer("n2", &[]);
-    let (status, words) =
-        rig.command(SetAvailability { wish: "sleep".into() }).map_err(refusal).unwrap_err();
+    let (status, words) = rig.command(SetAvailability::of("sleep")).map_err(refusal).unwrap_err();
     assert!(status == 400 && words.contains("\"sleep\": expected cordon, drain or an empty"));
-    rig.command(SetAvailability { wish: "drain".into() }).unwrap();
+    rig.command(SetAvailability::of("drain")).unwrap();
     rig.until("all are on n2", |rig| {
         let pods = rig.pods();
         pods.len() == 2 && pods.iter().all(|pod| pod.node == "n2" && pod.ready)
@@ -45,7 +50,7 @@ fn a_drained_node_gives_its_pods_away_and_takes_none() {
     // A drain survives a restart of the agent.
     let mut rig = rig.restart(|_| {});
     rig.until("it still drains", |rig| rig.node_view("n1").unwrap().draining);
-    rig.command(SetAvailability { wish: String::new() }).unwrap();
+    rig.command(SetAvailability::of("")).unwrap();
     rig.until("it is free again", |rig| !rig.node_view("n1").unwrap().draining);
     rig.run(&spec("kv", "[place]\nrequire = [\"node == n1\"]")).unwrap();
     rig.until("it takes pods", |rig| !rig.machine.pods.is_empty());
@@ -54,22 +59,28 @@ fn a_drained_node_gives_its_pods_away_and_takes_none() {
 #[test]
 fn an_operator_ends_the_machine_by_its_pid_1() {
     let mut rig = Rig::new();
-    let (status, words) =
-        rig.command(RequestPower { power: "off".into() }).map_err(refusal).unwrap_err();
+    let (status, words) = rig
+        .command(RequestPower { power: "off".into(), is_forced: false })
+        .map_err(refusal)
+        .unwrap_err();
     assert!(status == 409 && words.contains("PID 1 of n1 is not Quelea's"), "{words}");
 
     let mut rig = with_init();
-    let (status, words) =
-        rig.command(RequestPower { power: "kexec".into() }).map_err(refusal).unwrap_err();
+    let (status, words) = rig
+        .command(RequestPower { power: "kexec".into(), is_forced: false })
+        .map_err(refusal)
+        .unwrap_err();
     assert!(status == 400 && words.contains("expected off, reboot or halt"), "{words}");
     told(&mut rig);
-    let mut refused = rig.command(RequestPower { power: "reboot".into() }).unwrap();
+    let mut refused =
+        rig.command(RequestPower { power: "reboot".into(), is_forced: false }).unwrap().unwrap();
     assert_eq!(told(&mut rig), [ToInit::Power(Power::Reboot)]);
     let reason = "a file system is being repaired".to_owned();
     rig.init.as_mut().unwrap().send(&ToAgent::Refused { reason: reason.clone() });
     rig.until("it is told", |_| refused.try_recv() == Ok(reason.clone()));
 
-    let mut refused = rig.command(RequestPower { power: "off".into() }).unwrap();
+    let mut refused =
+        rig.command(RequestPower { power: "off".into(), is_forced: false }).unwrap().unwrap();
     assert_eq!(refused.try_recv(), Err(TryRecvError::Empty));
     rig.init.as_mut().unwrap().send(&ToAgent::Drain {
         within_ms: 60_000,
@@ -77,8 +88,10 @@ fn an_operator_ends_the_machine_by_its_pid_1() {
         by_button: false,
     });
     rig.until("there is none", |_| refused.try_recv() == Err(TryRecvError::Closed));
-    let (status, words) =
-        rig.command(RequestPower { power: "off".into() }).map_err(refusal).unwrap_err();
+    let (status, words) = rig
+        .command(RequestPower { power: "off".into(), is_forced: false })
+        .map_err(refusal)
+        .unwrap_err();
     assert!(status == 409 && words.contains("already draining"), "{words}");
 }
 
@@ -195,7 +208,7 @@ fn pid_1_gets_heartbeats_and_its_phase_is_shown() {
     // The node keeps running when the link to PID 1 is lost.
     rig.init = None;
     rig.until("it knows", |rig| rig.node.machine.link().is_none());
-    assert!(rig.command(RequestPower { power: "off".into() }).is_err());
+    assert!(rig.command(RequestPower { power: "off".into(), is_forced: false }).is_err());
 }
 
 #[test]
@@ -289,7 +302,7 @@ fn conditions_are_classified_and_cleared_by_their_reason() {
 fn a_cordon_outlives_the_reboot_of_an_upgrade() {
     let mut rig = Rig::new();
     for wish in ["cordon", "reboot"] {
-        rig.command(SetAvailability { wish: wish.into() }).unwrap();
+        rig.command(SetAvailability::of(wish)).unwrap();
     }
     rig.until("its pods leave", |rig| rig.node_view("n1").unwrap().draining);
     rig.restart(|_| {}).until("it is only cordoned", |rig| {

@@ -61,12 +61,23 @@ fn has_files(rig: &mut Rig, node: &str, epoch: u64) {
 #[test]
 fn files_move_with_their_slot_and_nothing_runs_in_between() {
     let mut rig = flock();
-    let (to, _) =
-        rig.command(MoveFiles { owner: owner(), to: None, grants: Default::default() }).unwrap();
+    let (to, _) = rig
+        .command(MoveFiles {
+            owner: owner(),
+            to: None,
+            is_forced: false,
+            grants: Default::default(),
+        })
+        .unwrap();
     assert_eq!(to, "n2");
     assert!(matches!(ordered(&mut rig), Action::Move { to } if to == "n2"));
     let again = rig
-        .command(MoveFiles { owner: owner(), to: None, grants: Default::default() })
+        .command(MoveFiles {
+            owner: owner(),
+            to: None,
+            is_forced: false,
+            grants: Default::default(),
+        })
         .unwrap_err()
         .to_string();
     assert!(again.contains("being moved or copied (queued for a move)"), "{again}");
@@ -91,7 +102,12 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
     rig.until("its slot is free", |rig| rig.pods().is_empty());
     assert!(rig.events().contains("volume/kv.0: volumes of kv.0 moved to node n2"));
     let moved = rig
-        .command(MoveFiles { owner: owner(), to: None, grants: Default::default() })
+        .command(MoveFiles {
+            owner: owner(),
+            to: None,
+            is_forced: false,
+            grants: Default::default(),
+        })
         .unwrap_err()
         .to_string();
     assert_eq!(moved, "the volumes of kv.0 were moved to n2; the pod runs there");
@@ -105,8 +121,13 @@ fn files_move_with_their_slot_and_nothing_runs_in_between() {
 #[test]
 fn a_move_that_fails_leaves_files_and_pod_where_they_were() {
     let mut rig = flock();
-    rig.command(MoveFiles { owner: owner(), to: Some("n2".into()), grants: Default::default() })
-        .unwrap();
+    rig.command(MoveFiles {
+        owner: owner(),
+        to: Some("n2".into()),
+        is_forced: false,
+        grants: Default::default(),
+    })
+    .unwrap();
     rig.command(BeginMove { owner: owner(), to: "n2".into() }).unwrap();
     let mut ended = rig.command(StopForMove { owner: owner() }).unwrap();
     rig.until("its pod has ended", |_| ended.try_recv().is_ok());
@@ -126,13 +147,23 @@ fn impossible_moves_and_copies_give_a_reason() {
     let config = format!("[grants]\nhost_paths = [\"{backup}\"]");
     let mut rig = Rig::with(&Options { config: &config, ..Options::default() });
     let none = rig
-        .command(MoveFiles { owner: owner(), to: None, grants: Default::default() })
+        .command(MoveFiles {
+            owner: owner(),
+            to: None,
+            is_forced: false,
+            grants: Default::default(),
+        })
         .unwrap_err()
         .to_string();
     assert_eq!(none, "node n1 has no current volume of kv.0; see `quelea volume ls`");
     rig.up(&kv(""), 1);
     let alone = rig
-        .command(MoveFiles { owner: owner(), to: None, grants: Default::default() })
+        .command(MoveFiles {
+            owner: owner(),
+            to: None,
+            is_forced: false,
+            grants: Default::default(),
+        })
         .unwrap_err()
         .to_string();
     assert!(!alone.is_empty() && rig.moves.try_iter().all(|o| matches!(o.what, Action::Sweep)));
@@ -219,8 +250,13 @@ fn forget_lists_volumes_that_only_this_node_has() {
 #[test]
 fn an_old_copy_goes_once_the_slot_has_served_elsewhere_for_a_while() {
     let mut rig = flock();
-    rig.command(MoveFiles { owner: owner(), to: Some("n2".into()), grants: Default::default() })
-        .unwrap();
+    rig.command(MoveFiles {
+        owner: owner(),
+        to: Some("n2".into()),
+        is_forced: false,
+        grants: Default::default(),
+    })
+    .unwrap();
     rig.command(BeginMove { owner: owner(), to: "n2".into() }).unwrap();
     let mut ended = rig.command(StopForMove { owner: owner() }).unwrap();
     rig.until("its pod has ended", |_| ended.try_recv().is_ok());

@@ -56,7 +56,12 @@ fn group() -> Rig {
 
 fn begin_move(rig: &mut Rig) -> MovePlan {
     let (to, group) = rig
-        .command(MoveFiles { owner: volume("a"), to: None, grants: Default::default() })
+        .command(MoveFiles {
+            owner: volume("a"),
+            to: None,
+            is_forced: false,
+            grants: Default::default(),
+        })
         .unwrap();
     assert_eq!((to.as_str(), group), ("n2", vec![volume("a"), volume("b")]));
     ordered(rig, |what| matches!(what, Action::Move { .. }));

@@ -91,6 +91,22 @@ impl Volumes {
         self.slots().set_status(owner, progress);
     }
 
+    pub(in crate::node) fn force_move(&mut self, owner: &Owner) {
+        self.slots().force_move(owner);
+    }
+
+    /// Asks the disruption gate for the pods of a group. Returns why they may not stop yet.
+    pub(in crate::node) fn permit_move(
+        &mut self,
+        owner: &Owner,
+        cluster: &mut Cluster,
+        pods: &LocalPods,
+        out: &mut Outbox,
+    ) -> Result<Option<String>, Error> {
+        cluster.step_sched(sched::Input::AskToMove { group: &self.moves.group_of(owner) }, out);
+        Ok(self.slots().permit(owner, &NodeView::new(cluster, pods))?)
+    }
+
     /// Stops every pod of the group for the final pass. The channel fires when all have stopped.
     pub(in crate::node) fn stop_for_move(
         &mut self,

@@ -305,7 +305,7 @@ fn a_rebalance_moves_few_pods_to_a_new_node_without_a_gap() {
     flock.boot("n2", flock.nodes["n0"].record.clone(), &[]);
     flock.run(60 * S);
     assert!(flock.nodes["n2"].pods.is_empty(), "nothing moves by itself");
-    let plan = |flock: &mut Flock| flock.nodes.get_mut("n0").unwrap().sched.rebalance_plan();
+    let plan = |flock: &mut Flock| flock.nodes.get_mut("n0").unwrap().sched.rebalance_plan(false);
     let moves = plan(&mut flock);
     assert_eq!(moves[0].reason, format!("{} has 3 replicas of the app, n2 has 0", moves[0].from));
     assert!(moves.len() <= 6, "{moves:?}");

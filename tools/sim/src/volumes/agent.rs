@@ -107,6 +107,14 @@ impl<F: Flock> Source for Agent<F> {
         Ok(bytes)
     }
 
+    async fn permit(&self, first: &Owner) -> Result<Option<String>> {
+        self.act(|flock, node| {
+            let group = flock.decide(node, |slots, _| slots.moves.group_of(first))?;
+            flock.ask_to_move(node, &group);
+            Ok(flock.decide(node, |slots, view| slots.permit(first, view))??)
+        })
+    }
+
     async fn stop_pods(&self, first: &Owner) -> Result<()> {
         let claims = self.act(|flock, node| {
             let group = flock.decide(node, |slots, view| slots.freeze(first, view))??;

@@ -48,6 +48,8 @@ pub trait Flock: Sized + 'static {
     fn has_power(&mut self, node: usize) -> bool;
     /// Whether a request or an answer gets from one agent to another now.
     fn delivers(&mut self, from: usize, to: usize) -> bool;
+    /// Asks the disruption gate for the users of a group.
+    fn ask_to_move(&mut self, node: usize, group: &[Owner]);
     /// Stops a pod for a move.
     fn leave(&mut self, node: usize, claim: &str);
     /// Tells the scheduler that a pod is gone.

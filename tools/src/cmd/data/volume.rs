@@ -78,9 +78,10 @@ async fn dispatch(context: &Context, typed: &Global, action: &VolumeAction) -> R
             let message = format!("copies of {name} deleted: {} ({bytes})", copies.len());
             print_result(format, name, &message, &copies)
         }
-        VolumeAction::Move { name, to, detach } => {
+        VolumeAction::Move { name, to, detach, force } => {
             let target = Target::resolve(context, name, None).await?;
-            let moves = transfer::move_target(context, &target, to.clone(), *detach).await?;
+            let moves =
+                transfer::move_target(context, &target, to.clone(), *detach, *force).await?;
             let subject = match &target {
                 Target::One(owner) | Target::Mounts { replica: owner, .. } => subject(owner),
             };

@@ -40,6 +40,7 @@ pub async fn move_target(
     target: &Target,
     mut to: Option<String>,
     detach: bool,
+    force: bool,
 ) -> Result<Vec<Move>> {
     let mut sources: Vec<(Endpoint, Volume)> = Vec::new();
     for owner in target.owners() {
@@ -55,7 +56,8 @@ pub async fn move_target(
     }
     let mut moves = Vec::new();
     for (endpoint, volume) in sources {
-        moves.push(move_group(context, &endpoint, &volume, to.clone(), detach).await?);
+        let request = MoveFiles { to: to.clone(), force, ..MoveFiles::default() };
+        moves.push(move_group(context, &endpoint, &volume, &request, detach).await?);
     }
     Ok(moves)
 }
@@ -64,13 +66,12 @@ async fn move_group(
     context: &Context,
     source: &Endpoint,
     volume: &Volume,
-    to: Option<String>,
+    request: &MoveFiles,
     detach: bool,
 ) -> Result<Move> {
     let (first, from) = (owner(volume), volume.node.clone());
     let pods: Vec<Pod> = context.endpoint.get(&routes::pods()).await?;
-    let request = MoveFiles { to, ..MoveFiles::default() };
-    let answer: MoveFiles = source.post(&path(routes::move_volume, &first), &request).await?;
+    let answer: MoveFiles = source.post(&path(routes::move_volume, &first), request).await?;
     // An older node moves one replica, and does not name it.
     let group = if answer.group.is_empty() { vec![first.to_string()] } else { answer.group };
     let owners: Vec<Owner> = group.iter().map(|name| target::parse(name)).collect::<Result<_>>()?;

@@ -146,6 +146,9 @@ pub struct MoveFiles {
     /// In the response: all replicas and named volumes that move together, this one first.
     #[serde(default)]
     pub group: Vec<String>,
+    /// Disruption budgets are ignored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// A `writable` secret or config that a pod has changed.

@@ -234,7 +234,10 @@ pub async fn switch_over<A: Api>(
     // Without pods, the next one starts there.
     if !detach && check_stopped(owner, &get(api, owner).await?).is_err() {
         let leads = |state: &Replication| state.members.first().is_some_and(|it| it.node == node);
-        let what = format!("has not moved, because its pods do not fit {node} or have not stopped");
+        let what = format!(
+            "has not moved, because its pods do not fit {node}, wait for their disruption budget or \
+             have not stopped"
+        );
         require(api, owner, &what, leads).await?;
     }
     Ok((from, node))

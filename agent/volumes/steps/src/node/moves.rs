@@ -15,6 +15,10 @@ use crate::Clock;
 const LIVE_PASSES_MAX: u32 = 5;
 /// After a pass shorter than this, the pods are stopped for the last one.
 const SHORT_PASS: Duration = Duration::from_secs(2);
+/// The interval at which a move asks the disruption gate.
+const GATE_INTERVAL: Duration = Duration::from_millis(100);
+/// While it waits there, it sends the changed files this often, so that the last pass stays short.
+const CATCH_UP_INTERVAL: Duration = Duration::from_secs(15);
 /// How long the handover is retried here; after that the node repeats it periodically.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(20);
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(200);
@@ -56,6 +60,8 @@ pub trait Source: Clock {
         member: &mut Member<Self::Sender>,
         is_last: bool,
     ) -> Result<u64, Self::Error>;
+    /// Asks the disruption gate, and returns [`permit`](storage::volumes::slots::Slots::permit).
+    async fn permit(&self, first: &Owner) -> Result<Option<String>, Self::Error>;
     /// Lets no more pods start on the group, and returns when all have stopped.
     async fn stop_pods(&self, first: &Owner) -> Result<(), Self::Error>;
     /// Calls [`storage::volumes::mark::hand_over`].
@@ -105,6 +111,7 @@ pub async fn move_group<N: Source>(
             break;
         }
     }
+    await_permit(node, first, &target, &mut members).await?;
     node.report(first, format!("stopping the {pods} to move {them} to {to}")).await;
     node.stop_pods(first).await?;
     let stopped = node.now();
@@ -125,6 +132,28 @@ pub async fn move_group<N: Source>(
         (owner, Event::VolumeMoved { pod, to, bytes, downtime_ms, handover_error })
     };
     Ok(members.into_iter().map(event).collect())
+}
+
+/// Waits until the apps can spare the group's pods.
+async fn await_permit<N: Source>(
+    node: &N,
+    first: &Owner,
+    target: &N::Target,
+    members: &mut [Member<N::Sender>],
+) -> Result<(), N::Error> {
+    let (mut passed, mut reported) = (node.now(), String::new());
+    while let Some(reason) = node.permit(first).await? {
+        if !reason.is_empty() && reason != reported {
+            node.report(first, format!("waiting: {reason}")).await;
+            reported = reason;
+        }
+        node.sleep(GATE_INTERVAL).await;
+        if node.now() - passed >= CATCH_UP_INTERVAL {
+            pass(node, target, members, false).await?;
+            passed = node.now();
+        }
+    }
+    Ok(())
 }
 
 async fn pass<N: Source>(

@@ -147,6 +147,9 @@ pub enum SlotError {
     /// The order was withdrawn before it began.
     #[error("the move of {} was cancelled", .owner.subject())]
     Cancelled { owner: Owner },
+    /// The disruption gate has refused the move for too long. Its pods were not stopped.
+    #[error("{reason}; wait for that, or add --force")]
+    Budget { reason: String },
     /// The move would leave a volume behind that its apps have mounted since it began.
     #[error(
         "the move of {} was cancelled: its apps now also mount {}; run the move again",

@@ -82,7 +82,8 @@ pub enum Due {
     Order(Order),
     /// The node no longer announces these files, and the order sets them aside.
     Withdrawal(Order),
-    /// The files must move: for a drain, or to the node that has the rest of their group.
+    /// The files must move: for a drain or a spread, or to the node that has the rest of their
+    /// group.
     Move {
         owner: Owner,
         to: Option<String>,
@@ -183,6 +184,12 @@ struct Transfer {
     /// have stopped for it.
     group: Vec<Owner>,
     claims: Vec<String>,
+    /// A drain has ordered the move.
+    is_for_drain: bool,
+    /// The move ignores disruption budgets.
+    is_forced: bool,
+    /// Since when the disruption gate has refused it.
+    refused_us: Option<u64>,
 }
 
 /// This node's volumes, by [`Owner::hash`].
@@ -200,6 +207,8 @@ pub struct Moves {
     old: BTreeMap<u64, (Owner, Option<u64>)>,
     /// The volumes whose replacement no operator has signed, and since when their pods ignore it.
     unsigned: BTreeMap<u64, u64>,
+    /// The node is drained with its volumes.
+    drains: bool,
     /// The time of the next sweep.
     sweep_us: u64,
     mounted: BTreeMap<u64, MountedVolume>,

@@ -94,6 +94,10 @@ impl Flock for World {
         !breaks && self.connects(from, to)
     }
 
+    fn ask_to_move(&mut self, node: usize, group: &[Owner]) {
+        self.feed(node, Input::AskToMove { group });
+    }
+
     fn leave(&mut self, node: usize, claim: &str) {
         self.feed(node, Input::Leave { claim });
     }

@@ -79,6 +79,10 @@ impl mover::Flock for Flock {
         true
     }
 
+    fn ask_to_move(&mut self, node: usize, group: &[Owner]) {
+        self.step(node, sched::Input::AskToMove { group });
+    }
+
     fn leave(&mut self, node: usize, claim: &str) {
         self.step(node, sched::Input::Leave { claim });
     }

@@ -49,7 +49,12 @@ pub(super) async fn run(context: &Context, format: Format, action: &VolumeAction
                 show_size(bytes)
             )
         }
-        (MoveAction { to, detach, .. }, Some(state)) => {
+        (MoveAction { to, detach, force, .. }, Some(state)) => {
+            ensure!(
+                !force,
+                "volume {owner} is replicated, and its switch-over cannot be forced; `quelea node \
+                 drain --force` of its node ignores disruption budgets"
+            );
             let (from, to) =
                 replicated::switch_over(context, &owner, &state, (to.as_deref(), *detach)).await?;
             let apps = named::apps_of(&named::get(context, &owner).await?);

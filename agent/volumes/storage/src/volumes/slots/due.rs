@@ -1,5 +1,5 @@
-//! The work that a node takes up by itself: moves for a drain, unfinished moves, resizes, scheduled
-//! copies, and the deletion of old copies.
+//! The work that a node takes up by itself: moves for a drain or a spread, unfinished moves,
+//! resizes, scheduled copies, and the deletion of old copies.
 
 use compact::BTreeSet;
 use sched::record::ClaimRecord;
@@ -26,6 +26,7 @@ impl Slots<'_> {
     pub fn tick(&mut self, drains: bool, view: &impl View) -> Vec<Due> {
         let now_us = view.now_us();
         let mut due = Vec::new();
+        self.moves.drains = drains;
         self.moves.failed.retain(|_, (at, _)| *at > now_us);
         if now_us >= self.moves.sweep_us {
             self.moves.sweep_us = now_us + SWEEP_INTERVAL_US;
@@ -83,13 +84,20 @@ impl Slots<'_> {
     fn moves_due(&self, drains: bool, view: &impl View) -> Vec<Due> {
         let left_behind = self.left_behind(view);
         let drained = self.files.values().filter(|local| drains && is_wanted(local, view));
+        let misplaced = view
+            .sched()
+            .misplaced_volumes()
+            .and_then(|(owner, to)| Some((self.current(owner).ok()?, Some(to.clone()))));
         let (mut due, mut seen) = (Vec::new(), BTreeSet::new());
-        for (local, to) in left_behind.chain(drained.map(|local| (local, None))) {
+        for (local, to) in left_behind.chain(drained.map(|local| (local, None))).chain(misplaced) {
             if seen.contains(&local.owner) || !self.moves.is_free(local.owner.hash()) {
                 continue;
             }
             let group = self.group(&local.owner, view);
-            if group.iter().all(|member| self.moves.is_free(member.hash())) {
+            // A copy that then waits for the gate would keep other volumes from moving.
+            if group.iter().all(|member| self.moves.is_free(member.hash()))
+                && view.sched().move_obstacle(self.name, &group).is_none()
+            {
                 due.push(Due::Move { owner: local.owner.clone(), to });
             }
             seen.extend(group);

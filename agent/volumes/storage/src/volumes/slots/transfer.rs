@@ -2,11 +2,16 @@
 //! its first owner, the one of its [`Order`](super::Order).
 //!
 //! ```text
-//!  order_move ─▶ begin_move ─▶ freeze ─▶ end_pod for each pod ─▶ handed_over for each ─▶ end_move
+//!  order_move ─▶ begin_move ─▶ permit ─▶ freeze ─▶ end_pod, handed_over for each ─▶ end_move
 //! ```
+
+use sched::Permit;
 
 use super::{MOVES_MAX, Moves, SlotError, Slots, Transfer, View};
 use crate::volumes::Owner;
+
+/// A move gives up when the disruption gate has refused it for this long.
+const GATE_WAIT_US: u64 = 300_000_000;
 
 /// A move that has begun.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +46,8 @@ impl Moves {
     }
 
     /// The owners of a move, or else the owner alone.
-    fn group_of(&self, owner: &Owner) -> Vec<Owner> {
+    #[must_use]
+    pub fn group_of(&self, owner: &Owner) -> Vec<Owner> {
         let group = self.leaving.get(&owner.hash()).map(|leaving| leaving.group.clone());
         group.filter(|group| !group.is_empty()).unwrap_or_else(|| vec![owner.clone()])
     }
@@ -76,12 +82,47 @@ impl Slots<'_> {
         }
         // A target may lack what placement does not know of, such as enough inodes.
         let other = failed.and_then(|node| view.sched().next_home(&group, node));
+        let is_for_drain = self.moves.drains && to.is_none();
         let to = view.sched().new_home(&group, to.or(other.as_deref()))?;
         for member in &group {
             let members = if member == owner { group.clone() } else { Vec::new() };
-            self.leave(member, "queued for a move".into()).group = members;
+            let transfer = self.leave(member, "queued for a move".into());
+            (transfer.group, transfer.is_for_drain) = (members, is_for_drain);
         }
         Ok(to)
+    }
+
+    /// Has a queued move ignore disruption budgets.
+    pub fn force_move(&mut self, owner: &Owner) {
+        if let Some(transfer) = self.moves.leaving.get_mut(&owner.hash()) {
+            transfer.is_forced = true;
+        }
+    }
+
+    /// Whether the group's pods may stop, after [`sched::Input::AskToMove`]: `None` if so, and
+    /// else why not, which is empty while answers are awaited.
+    ///
+    /// # Errors
+    /// The wait has lasted too long, its drain has ended, or the target now breaks a hard spread.
+    pub fn permit(&mut self, owner: &Owner, view: &impl View) -> Result<Option<String>, SlotError> {
+        let cancelled = || SlotError::Cancelled { owner: owner.clone() };
+        let transfer = self.moves.leaving.get_mut(&owner.hash()).ok_or_else(cancelled)?;
+        view.sched().check_spread(owner, &transfer.to)?;
+        if transfer.is_for_drain && !self.moves.drains && transfer.refused_us.is_some() {
+            return Err(cancelled());
+        }
+        let reason = match view.sched().move_permit(owner) {
+            _ if transfer.is_forced => return Ok(None),
+            Permit::Granted => return Ok(None),
+            Permit::Pending => "",
+            Permit::Refused(reason) => reason,
+        };
+        if !reason.is_empty()
+            && view.now_us() > *transfer.refused_us.get_or_insert(view.now_us()) + GATE_WAIT_US
+        {
+            return Err(SlotError::Budget { reason: reason.into() });
+        }
+        Ok(Some(reason.into()))
     }
 
     /// Withdraws an order that could not be queued, or releases a [`lock`](Self::lock).
