@@ -105,6 +105,7 @@ pub(super) fn run(
 
 fn addresses_of(cluster: &Cluster, FlockView { peers, nodes, .. }: &FlockView) -> Addresses {
     let names = peers.iter().map(|peer| &peer.node).chain(&nodes.copies).chain(&nodes.witnesses);
+    let names = names.chain(nodes.spread_move.as_ref().map(|it| it.node()));
     let names = names.map(String::as_str).chain([cluster.name()]);
     let of =
         |name: &str| Some((cluster.gossip().member(name)?.addr.ip(), cluster.api_of(name).ok()?));

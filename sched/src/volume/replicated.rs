@@ -3,11 +3,15 @@
 //! Their own voters decide who may write. The scheduler only reads their reports, sends pods to a
 //! copy that can serve them, and ranks the nodes for new copies.
 
+mod spread;
+
 use std::cmp::Reverse;
 
 use compact::{BTreeMap, BTreeSet, Sort as _};
 use serde::{Deserialize, Serialize};
 
+pub use self::spread::SpreadMove;
+use self::spread::{Candidate, common_rack, distance};
 use super::{NewVolume, Owner, VolumeError, VolumeRecord};
 use crate::paths::Port;
 use crate::place::fits;
@@ -29,8 +33,6 @@ pub const DAMAGED: &str = "damaged: ";
 pub const CHOOSE_A_COPY: &str = "keep one copy with";
 /// The [`ReplicaReport::error`] of a copy that an operator has chosen, but that is not usable.
 pub const INCOMPLETE: &str = "its copy is incomplete, and cannot replace the others";
-/// The labels of failure domains, widest first.
-const DOMAINS: [&str; 3] = ["row", "rack", "power"];
 
 /// What a node announces about its membership in a replicated volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +140,8 @@ pub struct ReplicaNodes {
     pub witnesses: Vec<String>,
     /// The volume's apps cannot use its secondary, but could use one on the first of `copies`.
     pub is_misplaced: bool,
+    /// The move that may begin now, if the volume is healthy.
+    pub spread_move: Option<SpreadMove>,
 }
 
 impl VolumeRecord {
@@ -231,11 +235,6 @@ impl View {
     }
 }
 
-/// How far apart two nodes are: higher for a wider failure domain.
-fn distance(one: &NodeRecord, other: Option<&NodeRecord>) -> [bool; 3] {
-    DOMAINS.map(|key| other.is_some_and(|other| one.labels.get(key) != other.labels.get(key)))
-}
-
 impl Sched {
     /// The reports of all nodes about a replica set, also those of dead ones.
     pub fn replica_reports(
@@ -324,7 +323,7 @@ impl Sched {
 
     /// Ranks the nodes for a volume whose layout has these three.
     #[must_use]
-    pub fn replica_nodes(&self, owner: &Owner, layout: [&str; 3]) -> ReplicaNodes {
+    pub fn replica_nodes(&self, owner: &Owner, layout: [&str; 3], wall_ms: u64) -> ReplicaNodes {
         let Some(record) = self.view.volumes.live(owner) else { return ReplicaNodes::default() };
         let [primary, secondary, witness] = layout;
         let specs: Vec<&Spec> = self.volume_users(owner).collect();
@@ -337,20 +336,26 @@ impl Sched {
         };
         let record_of = |name: &str| self.record_of(name).map(|record| &**record);
         let live = self.view.nodes.iter().filter(|(name, node)| node.live() && *name != primary);
-        let mut nodes: Vec<(&str, &NodeRecord)> = live
+        let mut nodes: Vec<Candidate<'_>> = live
             .filter_map(|(name, node)| Some((name.as_str(), &**node.record.as_ref()?)))
             .filter(|(_, node)| can_vote(node, record.replica_set))
+            // A member on such a node would stay there for the whole absence.
+            .filter(|(_, node)| !node.is_away(wall_ms))
             .collect();
         let rank = |name: &str| crate::hash::rank(&owner.namespace, &owner.app, name);
-        let names = |nodes: &[(&str, &NodeRecord)]| {
+        let names = |nodes: &[Candidate<'_>]| {
             nodes.iter().take(4).map(|(name, _)| (*name).to_owned()).collect()
         };
+        // A node without a label may be in another rack, which is better than surely the same.
+        let apart = |node: &NodeRecord, from: &str| {
+            (distance(node, record_of(from)), common_rack(node, record_of(from)).is_none())
+        };
         nodes.stable_sort_by_cached_key(|(name, node)| {
-            let distances = [primary, secondary].map(|copy| distance(node, record_of(copy)));
+            let is_apart = apart(node, primary).min(apart(node, secondary));
             let is_reached = !self.is_path_broken(primary, name, Port::Api);
-            Reverse((is_reached, distances[0].min(distances[1]), !node.cordoned(), rank(name)))
+            Reverse((is_reached, is_apart, !node.cordoned(), !node.is_sick(), rank(name)))
         });
-        let witnesses = names(&nodes);
+        let witnesses = nodes.clone();
         nodes.retain(|(name, node)| {
             let needed = if *name == secondary { 0 } else { record.size_bytes };
             can_hold_copy(node, record.class.as_ref(), needed)
@@ -358,12 +363,17 @@ impl Sched {
                 && record_of(primary).is_none_or(|own| are_direct((primary, own), (name, node)))
         });
         nodes.stable_sort_by_cached_key(|(name, node)| {
-            let is_apart = distance(node, record_of(primary));
-            Reverse((suits(name, node), is_apart, *name != witness, rank(name)))
+            let is_apart = (apart(node, primary), apart(node, witness), *name != witness);
+            Reverse((suits(name, node), !node.is_sick(), is_apart, rank(name)))
         });
-        let is_misplaced = record_of(secondary).is_some_and(|node| !suits(secondary, node))
-            && nodes.first().is_some_and(|(name, node)| suits(name, node));
-        ReplicaNodes { copies: names(&nodes), witnesses, is_misplaced }
+        let is_unsuited = record_of(secondary).is_some_and(|node| !suits(secondary, node));
+        let is_misplaced = is_unsuited && nodes.first().is_some_and(|(name, it)| suits(name, it));
+        let copies = names(&nodes);
+        // The spread never takes a copy away from where the volume's apps can use it.
+        nodes.retain(|(name, node)| is_unsuited || suits(name, node));
+        let spread_move =
+            self.spread_move(record.replica_set, layout, (&witnesses, &nodes), wall_ms);
+        ReplicaNodes { copies, witnesses: names(&witnesses), is_misplaced, spread_move }
     }
 
     /// The node that an operator's override has chosen, if it has found its copy [`INCOMPLETE`].

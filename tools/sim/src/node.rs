@@ -162,6 +162,8 @@ pub struct Node {
     pub releases: releases::Coordinator,
     /// It has heard from the flock since it started.
     pub(crate) has_joined: bool,
+    /// The wall clock at the last step of its gossip.
+    pub(crate) wall_ms: u64,
     ipam: Ipam,
     addresses: Option<PodAddresses>,
     /// The address of each pod here, and whether it belongs to this node alone.
@@ -227,6 +229,7 @@ impl Node {
             broken: boot.broken,
             rng: Xoshiro256PlusPlus::seed_from_u64(boot.seed),
             has_joined: false,
+            wall_ms,
             lies: false,
             later: later::is_later(&name),
             sent: 0,
@@ -470,6 +473,7 @@ impl Node {
         input: gossip::Input<'_>,
         effects: &mut Vec<Effect>,
     ) {
+        self.wall_ms = wall_ms;
         self.gossip.step(now_us, wall_ms, input, &mut self.rng, &mut self.known);
         for output in self.known.drain(..) {
             match output {

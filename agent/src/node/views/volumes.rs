@@ -94,6 +94,10 @@ impl View for Cluster {
         &self.sched
     }
 
+    fn wall_ms(&self) -> u64 {
+        setup::host::wall_ms()
+    }
+
     fn is_live(&self, node: &str) -> bool {
         Cluster::is_live(self, node)
     }

@@ -22,8 +22,9 @@ mod layout;
 pub mod register;
 mod repair;
 mod replica;
+mod spread;
 
 pub use device::{Action, Device, Disk, Link, Resource};
 pub use layout::{DataCopy, Layout, Member};
 pub use replica::{Durable, Input, Output, Peer, Replica};
-pub use sched::volume::replicated::{CopyObstacle, ReplicaReport};
+pub use sched::volume::replicated::{CopyObstacle, ReplicaReport, SpreadMove};

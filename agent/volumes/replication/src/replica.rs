@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::register::{Body, Message, Messages, Register, Votes};
 use crate::repair::{Repair, Repairs};
-use crate::{Action, DataCopy, Device, Disk, Layout, Link, Member, ReplicaReport, Resource};
+use crate::{
+    Action, DataCopy, Device, Disk, Layout, Link, Member, ReplicaReport, Resource, SpreadMove,
+};
 
 /// The interval at which unanswered messages are repeated.
 const REPEAT_US: u64 = 500_000;
@@ -38,6 +40,8 @@ pub struct Peer {
     pub is_live: bool,
     /// How long it may be down before it is replaced, if an operator has set that.
     pub replace_after_ms: Option<u64>,
+    /// Its absence is planned, so it is not replaced for being down.
+    pub is_away: bool,
     pub report: Option<ReplicaReport>,
 }
 
@@ -57,6 +61,8 @@ pub struct Input<'a> {
     pub witness_nodes: &'a [String],
     /// The volume's apps cannot run on the secondary's node, but on the first of `copy_nodes`.
     pub is_misplaced: bool,
+    /// A move that would put the voters further apart, while the flock is calm.
+    pub spread_move: Option<&'a SpreadMove>,
 }
 
 /// The caller stores [`Replica::durable`] if it has changed. Only then does it send and act.

@@ -158,6 +158,7 @@ fn a_replaced_copy_is_kept_until_its_successor_is_current() {
             copy_nodes: &[],
             witness_nodes: &[],
             is_misplaced: false,
+            spread_move: None,
         };
         let mut out = Output::default();
         replica.step(&input, &mut out);

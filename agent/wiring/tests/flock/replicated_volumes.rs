@@ -1,5 +1,7 @@
 //! Where the pods of a replicated volume run. The tests play the volume's members.
 
+mod spread;
+
 use std::sync::Arc;
 
 use sched::spec::{Demand, NetworkAccess, Spec};
@@ -171,7 +173,7 @@ fn a_strangers_report_stops_no_pod() {
 #[test]
 fn a_copy_goes_to_another_rack_unless_its_app_cannot_run_there() {
     let mut f = Flock::replicated();
-    let nodes = |f: &Flock| f.nodes["n0"].sched.replica_nodes(&owner(), ["n1", "n2", "n0"]);
+    let nodes = |f: &Flock| f.nodes["n0"].sched.replica_nodes(&owner(), ["n1", "n2", "n0"], 0);
     let all = nodes(&f);
     // n1 and n3 share a rack, and the witness comes after the others of its rack.
     assert_eq!((&all.copies[2..], all.is_misplaced), (&["n0", "n3"].map(String::from)[..], false));
@@ -221,7 +223,7 @@ fn copies_stay_on_nodes_that_reach_each_other_directly() {
     f.edit("n4", |record| record.api = "10.0.0.4:7402".into());
     f.run(S);
     let sched = &f.nodes["n0"].sched;
-    let copies = |primary| sched.replica_nodes(&owner(), [primary, "", ""]).copies;
+    let copies = |primary| sched.replica_nodes(&owner(), [primary, "", ""], 0).copies;
     assert_eq!(["n0", "n2", "n4"].map(copies), [vec!["n1"], vec![], vec![]]);
     f.edit("n1", |record| record.reach.neighbours = Some(Vec::new()));
     f.run(S);

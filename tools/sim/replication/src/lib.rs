@@ -5,13 +5,14 @@ mod drbd;
 mod faults;
 mod kernel;
 mod machine;
+mod racks;
 mod volume;
 mod world;
 
 pub use drbd::Files;
 pub use machine::Machine;
 pub use volume::Volume;
-pub use world::{Marks, Rule, Violation, run};
+pub use world::{Marks, Rule, Violation, run, run_in_racks};
 
 #[cfg(test)]
 mod tests {
@@ -29,6 +30,20 @@ mod tests {
         }
         assert!(all.losses > 10 && all.failovers > 50 && all.resyncs > 100, "{all:?}");
         assert_eq!(run(7, None, false), run(7, None, false));
+    }
+
+    #[test]
+    fn voters_stay_in_a_planned_absence_and_return_to_three_racks() {
+        let (mut witnesses, mut copies, mut absences) = (0, 0, 0);
+        for seed in 0..20 {
+            let (marks, violation) = run_in_racks(seed, false);
+            let replay = format!("cargo run -p sim-replication -- --racks --start {seed} --trace");
+            assert_eq!(violation, None, "{replay}");
+            witnesses += marks.witness_moves;
+            copies += marks.copy_moves;
+            absences += marks.planned_absences;
+        }
+        assert!(witnesses > 5 && copies > 2 && absences > 5, "{witnesses} {copies} {absences}");
     }
 
     #[test]

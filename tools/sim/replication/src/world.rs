@@ -8,6 +8,7 @@ use replication::{Disk, Durable, Input, Layout, Link, Member, Output, Peer, Repl
 
 use crate::drbd::Files;
 use crate::machine::Gossip;
+use crate::racks::Racks;
 use crate::volume::Volume;
 
 pub(crate) const NODES: usize = 4;
@@ -61,6 +62,10 @@ pub struct Marks {
     pub writes_at_risk: u64,
     pub failovers: u64,
     pub resyncs: u64,
+    /// Working members that were moved to another rack.
+    pub witness_moves: u64,
+    pub copy_moves: u64,
+    pub planned_absences: u64,
 }
 
 /// A broken promise.
@@ -74,6 +79,10 @@ pub enum Violation {
     Unavailable,
     /// After the faults there are not two current copies of the full size, and a witness.
     Degraded,
+    /// A member was replaced during its planned absence.
+    ReplacedWhileAway,
+    /// After the faults two voters share a rack, or the layout keeps changing.
+    Spread,
 }
 
 pub(crate) struct World {
@@ -83,13 +92,15 @@ pub(crate) struct World {
     /// A machine that never returns.
     pub(crate) lost: Option<usize>,
     pub(crate) size_bytes: u64,
+    /// `None` if the machines have no labels.
+    pub(crate) racks: Option<Racks>,
     /// Arrival, sender, receiver.
     network: Vec<(u64, usize, usize, Message)>,
     gossip: [VecDeque<Gossip>; NODES],
     has_trace: bool,
 }
 
-fn name(at: usize) -> String {
+pub(crate) fn name(at: usize) -> String {
     format!("n{at}")
 }
 
@@ -104,6 +115,26 @@ pub fn run(seed: u64, without: Option<Rule>, has_trace: bool) -> (Marks, Option<
     // Half of the flocks have three machines.
     world.lost = world.volume.rng.random_bool(0.5).then_some(NODES - 1);
     world.volume.machines[NODES - 1].is_off = world.lost.is_some();
+    play(&mut world)
+}
+
+/// Runs one seed on machines in three racks, and then takes racks away.
+#[must_use]
+pub fn run_in_racks(seed: u64, has_trace: bool) -> (Marks, Option<Violation>) {
+    let mut world = World::new(seed, None, has_trace);
+    world.racks = Some(Racks::new(&mut world.volume.rng));
+    if let (_, Some(violation)) = play(&mut world) {
+        return (world.volume.marks, Some(violation));
+    }
+    // A volume that has lost too much waits for an operator.
+    if world.volume.violation.take().is_none() && world.lost.is_none() {
+        world.play_racks();
+    }
+    (world.volume.marks, world.volume.violation)
+}
+
+/// Injects random faults, and then lets the volume recover.
+fn play(world: &mut World) -> (Marks, Option<Violation>) {
     let rate = [0.003, 0.01, 0.04][world.volume.rng.random_range(0..3)];
     world.volume.has_caches = world.volume.rng.random_bool(0.25);
     world.volume.resync_us_max = [8, 8, 90][world.volume.rng.random_range(0..3)] * S;
@@ -144,6 +175,7 @@ impl World {
             delay_us: S / 20,
             lost: None,
             size_bytes: 1,
+            racks: None,
             network: Vec::new(),
             gossip: Default::default(),
             has_trace,
@@ -151,7 +183,7 @@ impl World {
     }
 
     /// Ends all faults, and waits until the volume is written and redundant.
-    fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         self.repair(true);
         let start_us = self.volume.now_us;
         let is_written = |world: &Self| world.volume.last_write.1 + 2 * S > world.volume.now_us;
@@ -201,7 +233,7 @@ impl World {
         (0..NODES).any(|third| both(from, third) && both(third, to))
     }
 
-    fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.volume.now_us += TICK_US;
         let (now_us, first) = (self.volume.now_us, self.volume.rng.random_range(0..NODES));
         for at in (0..NODES).map(|step| (first + step) % NODES) {
@@ -215,6 +247,7 @@ impl World {
                 self.gossip[at].pop_front();
             }
         }
+        self.count_moves();
         if self.volume.without == Some(Rule::SecondarySwaps) {
             self.volume.promote_unasked();
         }
@@ -252,6 +285,7 @@ impl World {
         let arrived: Vec<_> = arrived.collect();
         let peers: Vec<Peer> =
             (0..NODES).filter(|peer| *peer != at).map(|peer| self.peer(at, peer)).collect();
+        let spread_move = self.offer(at, &peers);
         let (token, machine) = (self.volume.rng.random(), &mut self.volume.machines[at]);
         let mut replica =
             machine.replica.take().or_else(|| machine.votes.clone().map(Replica::new));
@@ -287,6 +321,7 @@ impl World {
                 copy_nodes: &nodes,
                 witness_nodes: &nodes,
                 is_misplaced: false,
+                spread_move: spread_move.as_ref(),
             };
             replica.step(&input, &mut out);
         }
@@ -318,7 +353,9 @@ impl World {
         let known = self.gossip[peer].front().filter(|(at_us, _)| *at_us <= self.volume.now_us);
         let mut report = known.and_then(|(_, report)| report.clone());
         report.iter_mut().for_each(|it| it.is_current &= self.volume.without != Some(Rule::Yield));
-        Peer { node: name(peer), is_live: self.is_live(at, peer), replace_after_ms: None, report }
+        let is_away = self.racks.as_ref().is_some_and(|racks| racks.is_away(peer));
+        let is_live = self.is_live(at, peer);
+        Peer { node: name(peer), is_live, replace_after_ms: None, is_away, report }
     }
 
     fn finish_turn(&mut self, at: usize, out: Output) {

@@ -205,7 +205,15 @@ fn absent(volume: &NamedVolume, found: &[Volume]) -> Vec<Volume> {
         let member = |own: &ReplicaMember| {
             let progress = own.synced_percent.map(|percent| format!(", {percent} %"));
             let error = Some(format!(": {}", own.error)).filter(|_| !own.error.is_empty());
-            let note = [Some(own.role.clone()), progress, error].into_iter().flatten();
+            let away = (own.away_until_ms > 0).then(|| {
+                let until = sched::spec::schedule::minute(own.away_until_ms);
+                format!(", planned absence until {}", sched::spec::schedule::text(until))
+            });
+            let rack = own.shared_rack.as_ref().map(|rack| match rack.is_empty() {
+                true => ", no rack label".to_owned(),
+                false => format!(", shares rack {rack}"),
+            });
+            let note = [Some(own.role.clone()), progress, away, rack, error].into_iter().flatten();
             entry(&own.node, 0, &own.state, &String::from_iter(note))
         };
         let none =

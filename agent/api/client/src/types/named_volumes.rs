@@ -51,7 +51,7 @@ impl NamedVolume {
 pub struct Replication {
     /// `healthy`; `degraded` without a second current copy or a witness; or `unavailable`.
     pub state: String,
-    /// Why it is unavailable, and the ways out.
+    /// Why it is unavailable and the ways out, or a planned absence, damage or a risk.
     pub reason: String,
     /// Rises with each change of its members or their roles.
     pub epoch: u64,
@@ -79,6 +79,11 @@ pub struct ReplicaMember {
     pub size_bytes: u64,
     /// Why its last step failed.
     pub error: String,
+    /// The end of its node's planned absence, in milliseconds since 1970; 0 without one.
+    pub away_until_ms: u64,
+    /// In a flock of three racks or more, the rack that it shares with another member; empty if its
+    /// node has no label `rack`.
+    pub shared_rack: Option<String>,
 }
 
 /// Asks the node with a volume's data to copy it into the other form. The operator then signs.

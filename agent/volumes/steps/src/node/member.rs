@@ -223,6 +223,7 @@ impl Membership {
             copy_nodes: &nodes.copies,
             witness_nodes: &nodes.witnesses,
             is_misplaced: nodes.is_misplaced,
+            spread_move: nodes.spread_move.as_ref(),
         };
         self.replica.step(&input, &mut out);
         let durable = Some(self.replica.durable());

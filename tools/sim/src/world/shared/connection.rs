@@ -232,6 +232,10 @@ impl View for Node {
         &self.sched
     }
 
+    fn wall_ms(&self) -> u64 {
+        self.wall_ms
+    }
+
     fn is_live(&self, node: &str) -> bool {
         node == self.sched.node() || self.gossip.member(node).is_some_and(|it| it.state.is_live())
     }
