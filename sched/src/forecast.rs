@@ -1,5 +1,7 @@
 //! What would happen to each node's pods if that node died now.
 
+mod racks;
+
 use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
@@ -7,8 +9,12 @@ use crate::api::SMALL_FLOCK;
 use crate::place::{Placement, Tally};
 use crate::record::ClaimRecord;
 use crate::sched::Sched;
-use crate::spec::NetworkAccess;
-use crate::view::AppKey;
+use crate::spec::{NetworkAccess, Spec};
+use crate::view::{AppKey, Node, View};
+
+pub use racks::{RackForecast, RackLoss};
+
+const NO_PLACE: &str = "no other node has a place for them";
 
 /// The consequences of one node's death.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,13 +28,49 @@ pub struct Failover {
 }
 
 /// What the survivors may start.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Quorum {
     Majority,
     /// Half of the flock, and it reaches the tiebreaker.
     Tiebreaker,
     Tie,
     Minority,
+}
+
+impl Quorum {
+    fn without(view: &View, is_lost: &dyn Fn(&str, &Node) -> bool) -> Self {
+        let survivors = || view.nodes.iter().filter(|(name, n)| n.live() && !is_lost(name, n));
+        let reaches = |node: &Node| node.record.as_ref().is_some_and(|r| r.reaches_tiebreaker);
+        match (survivors().count() * 2).cmp(&(view.roster() + view.recently_departed())) {
+            std::cmp::Ordering::Greater => Self::Majority,
+            std::cmp::Ordering::Less => Self::Minority,
+            _ if survivors().all(|(_, node)| reaches(node)) => Self::Tiebreaker,
+            _ => Self::Tie,
+        }
+    }
+
+    /// Why the survivors may not replace an app's pods.
+    fn obstacle(self, spec: &Spec) -> Option<&'static str> {
+        match self {
+            Self::Minority => Some("the other nodes are no majority"),
+            Self::Tie => Some("the other nodes are no majority and reach no tiebreaker"),
+            Self::Tiebreaker if !spec.tolerates_duplicates() => {
+                Some("they must not run twice, and the other nodes are no majority")
+            }
+            Self::Majority | Self::Tiebreaker => None,
+        }
+    }
+}
+
+/// Why an app's volumes keep its pods from starting elsewhere.
+fn volume_obstacle(spec: &Spec, loses_copy: impl FnOnce() -> bool) -> Option<&'static str> {
+    if spec.is_pinned() {
+        Some("their volumes are on it")
+    } else if spec.attachments(0).any(|(_, access)| access == NetworkAccess::SingleNode) {
+        Some("their volumes' server cannot lock it out")
+    } else {
+        loses_copy().then_some("their volumes have no second current copy")
+    }
 }
 
 impl Sched {
@@ -43,23 +85,8 @@ impl Sched {
         names.into_iter().map(|node| self.failover(node)).collect()
     }
 
-    fn quorum_without(&self, lost: &str) -> Quorum {
-        let mut survivors = self.view.nodes.iter().filter(|(name, n)| n.live() && *name != lost);
-        let voters = self.view.roster() + self.view.recently_departed();
-        match ((self.view.live() - 1) * 2).cmp(&voters) {
-            std::cmp::Ordering::Greater => Quorum::Majority,
-            std::cmp::Ordering::Less => Quorum::Minority,
-            _ if survivors
-                .all(|(_, n)| n.record.as_ref().is_some_and(|r| r.reaches_tiebreaker)) =>
-            {
-                Quorum::Tiebreaker
-            }
-            _ => Quorum::Tie,
-        }
-    }
-
     fn failover(&mut self, node: String) -> Failover {
-        let quorum = self.quorum_without(&node);
+        let quorum = Quorum::without(&self.view, &|name, _| name == node);
         let mut by_app: BTreeMap<AppKey, Vec<ClaimRecord>> = BTreeMap::new();
         for record in self.view.claims_on(&node).filter(|r| r.holds() && !r.daemon) {
             by_app.entry(AppKey::of(&record)).or_default().push(record.clone());
@@ -68,25 +95,9 @@ impl Sched {
         for (key, pods) in by_app {
             let Some(spec) = self.view.catalog.get(&key).map(|e| e.spec.clone()) else { continue };
             let is_alone = |owner| self.view.serving_nodes(&owner).iter().all(|own| **own == node);
-            let obstacle = match quorum {
-                _ if spec.is_pinned() => Some("their volumes are on it"),
-                _ if spec.attachments(0).any(|(_, access)| access == NetworkAccess::SingleNode) => {
-                    Some("their volumes' server cannot lock it out")
-                }
-                _ if pods
-                    .iter()
-                    .flat_map(|pod| spec.replicated_volumes(pod.slot))
-                    .any(is_alone) =>
-                {
-                    Some("their volumes have no second current copy")
-                }
-                Quorum::Minority => Some("the other nodes are no majority"),
-                Quorum::Tie => Some("the other nodes are no majority and reach no tiebreaker"),
-                Quorum::Tiebreaker if !spec.tolerates_duplicates() => {
-                    Some("they must not run twice, and the other nodes are no majority")
-                }
-                Quorum::Majority | Quorum::Tiebreaker => None,
-            };
+            let loses_copy =
+                || pods.iter().flat_map(|pod| spec.replicated_volumes(pod.slot)).any(is_alone);
+            let obstacle = volume_obstacle(&spec, loses_copy).or(quorum.obstacle(&spec));
             let slots: Vec<u32> = pods.iter().map(|pod| pod.slot).collect();
             let lost = |id: &str| pods.iter().any(|pod| pod.id == id);
             let (view, avoid) = (&self.view, &|other: &str| other == node);
@@ -98,7 +109,7 @@ impl Sched {
             let targets = if obstacle.is_none() { placement.pick_many(&slots) } else { Vec::new() };
             failover.replaced += targets.len() as u32;
             for pod in pods.iter().skip(targets.len()) {
-                let reason = obstacle.unwrap_or("no other node has a place for them").to_owned();
+                let reason = obstacle.unwrap_or(NO_PLACE).to_owned();
                 let name = format!("{}/{}", pod.namespace, pod.pod_name());
                 failover.waiting.entry(reason).or_default().push(name);
             }

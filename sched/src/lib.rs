@@ -87,7 +87,7 @@ pub use api::{
     PodObservation, SMALL_FLOCK,
 };
 pub use error::Error;
-pub use forecast::Failover;
+pub use forecast::{Failover, RackForecast, RackLoss};
 pub use guard::Hold;
 pub use lost::LostPod;
 pub use plan::Plan;

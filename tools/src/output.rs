@@ -9,6 +9,7 @@ pub mod lists;
 pub(crate) mod live;
 pub mod node;
 pub mod quota;
+pub mod racks;
 pub mod rollout;
 pub mod session;
 pub mod upload;

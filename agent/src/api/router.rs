@@ -164,6 +164,7 @@ fn handler(route: Route) -> Option<BoxHandler> {
         Route::AuditLog => boxed(records::audit),
         Route::Namespaces => boxed(super::scheduling::namespaces),
         Route::Failover => boxed(super::scheduling::failover),
+        Route::RackFailover => boxed(super::scheduling::rack_failover),
         Route::Rebalance => boxed(super::scheduling::rebalance),
         Route::MovePod => boxed(super::scheduling::move_pod),
         Route::Usage => boxed(usage::usage),

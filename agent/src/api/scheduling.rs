@@ -7,12 +7,12 @@ use axum::response::Json;
 use client::ErrorCode;
 use records::Grants;
 use sched::rebalance::Move;
-use sched::{Failover, NamespaceStatus};
+use sched::{Failover, NamespaceStatus, RackForecast, RackLoss};
 
 use super::body::json_body;
 use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
-use crate::node::command::{ForecastFailover, MovePod, PlanRebalance};
+use crate::node::command::{ForecastFailover, ForecastRacks, MovePod, PlanRebalance};
 use crate::state::ServerState;
 
 pub(super) async fn namespaces(
@@ -26,6 +26,15 @@ pub(super) async fn namespaces(
 
 pub(super) async fn failover(State(shared): State<ServerState>) -> Answer<Vec<Failover>> {
     Ok(Json(shared.core.command(ForecastFailover {}).await?))
+}
+
+/// Each step is a command of its own, so that the core does its other work in between.
+pub(super) async fn rack_failover(State(shared): State<ServerState>) -> Answer<Vec<RackLoss>> {
+    let mut forecast = RackForecast::default();
+    while !forecast.is_done() {
+        forecast = shared.core.command(ForecastRacks { forecast }).await?;
+    }
+    Ok(Json(forecast.into_losses()))
 }
 
 #[derive(serde::Deserialize)]

@@ -95,6 +95,8 @@ commands! { n:
     /// Reports what a submission would change.
     Plan { body: Vec<u8> } -> Result<sched::Plan, Error> = admission::plan(&body, &mut n.cluster);
     ForecastFailover {} -> Vec<sched::Failover> = n.cluster.sched.failover_forecast();
+    ForecastRacks { forecast: sched::RackForecast } -> sched::RackForecast
+        = n.cluster.sched.forecast_racks(forecast);
     PlanRebalance { with_volumes: bool } -> Vec<Move> = n.cluster.sched.rebalance_plan(with_volumes);
     MovePod { claim: String, to: String } -> Result<(), Error>
         = n.cluster.move_pod(&claim, &to, &mut n.out);

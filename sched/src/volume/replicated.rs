@@ -180,7 +180,7 @@ impl View {
         all.iter().copied().filter(|(node, _)| *node == record.node || is_named(node)).collect()
     }
 
-    fn newest_report(&self, owner: &Owner) -> Option<&ReplicaReport> {
+    pub(crate) fn newest_report(&self, owner: &Owner) -> Option<&ReplicaReport> {
         let record = self.volumes.live(owner)?;
         let mut reports = self.member_reports(record);
         // Nobody names the last survivor, whose copy an operator may want to continue with.

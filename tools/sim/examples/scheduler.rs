@@ -21,9 +21,10 @@ const APPS: usize = 600;
 fn main() -> Result<(), String> {
     let figures = match std::env::args().nth(1).as_deref() {
         Some("placement") => placement(),
+        Some("forecast") => forecast(),
         Some("pair") => pair()?,
         Some("contention") => contention(seeds()?),
-        _ => return Err("name one of: placement, pair, contention".into()),
+        _ => return Err("name one of: placement, forecast, pair, contention".into()),
     };
     println!("{figures}");
     Ok(())
@@ -223,6 +224,47 @@ fn placement() -> Value {
         "placement_pods_per_cpu_s": coordinator.placed * 1_000_000_000 / (cpu_ns() - began_ns).max(1),
         "placement_misplaced": wanted.abs_diff(coordinator.placed),
     })
+}
+
+/// The CPU time of the rack forecast for 30,000 pods in 40 racks: in all, and of its longest step.
+fn forecast() -> Value {
+    const PODS: usize = 30_000;
+    let hard = "[place]\nspread = [{ by = \"rack\", mode = \"hard\" }]";
+    let mut figures = serde_json::Map::new();
+    for (name, replicas, place) in
+        [("soft", 50, ""), ("single", 1, ""), ("hard", 50, hard), ("large", 10_000, hard)]
+    {
+        let mut node = Coordinator::new();
+        for number in 0..PODS {
+            let (app, slot) = (format!("a{}", number / replicas), (number % replicas) as u32);
+            if slot == 0 {
+                let text = format!(
+                    "app = \"team/{app}\"\nreplicas = {replicas}\n[[container]]\nname = \"c\"\n\
+                     image = \"i\"\n{place}"
+                );
+                let spec = Some(Arc::new(Spec::parse(&text, "spec").expect("a valid spec")));
+                let (namespace, app, fallback, stopped) = ("team", &*app, None, false);
+                node.step(Input::Spec { namespace, app, generation: 1, spec, fallback, stopped });
+            }
+            let host = node_name(number % 40 * 25 + number / 40 % 25);
+            let seat = (number / NODES) as u32;
+            let body = ClaimRecord { app, slot, ..claim(&host, seat, number as u64 + 1) }.encode();
+            let key = &claim_key(&host, seat);
+            node.step(Input::Record { key, body: Some(&body), writer: &host });
+        }
+        let (mut forecast, mut steps) = (sched::RackForecast::default(), Vec::new());
+        while !forecast.is_done() {
+            let began_ns = cpu_ns();
+            forecast = node.sched.forecast_racks(forecast);
+            steps.push(cpu_ns() - began_ns);
+        }
+        let replaced: u32 = forecast.into_losses().iter().map(|loss| loss.replaced).sum();
+        let ms = |ns: u64| ns / 1_000_000;
+        let (total_ms, step_ms) = (ms(steps.iter().sum()), steps.iter().copied().max().map(ms));
+        let result = json!({ "replaced": replaced, "total_ms": total_ms, "step_ms": step_ms });
+        figures.insert(format!("forecast_{name}"), result);
+    }
+    figures.into()
 }
 
 fn cpu_ns() -> u64 {

@@ -95,17 +95,13 @@ pub(super) async fn why(context: &Context, format: Format, app: &str) -> Result<
 
 /// What a node's death would do, one sentence a line.
 fn describe_failover(Failover { node, replaced, waiting }: &Failover) -> String {
-    const NAMED_MAX: usize = 4;
     let mut text = match replaced {
         0 if waiting.is_empty() => format!("if {node} dies: no replicas need to be replaced"),
         1 => format!("if {node} dies: 1 replica starts elsewhere"),
         _ => format!("if {node} dies: {replaced} replicas start elsewhere"),
     };
     for (reason, pods) in waiting {
-        let named = pods.get(..NAMED_MAX).unwrap_or(pods).join(", ");
-        let more = pods.len().checked_sub(NAMED_MAX).filter(|more| *more > 0);
-        let more = more.map(|more| format!(" and {more} more")).unwrap_or_default();
-        text.push_str(&format!("\n  not replaced: {named}{more} ({reason})"));
+        text.push_str(&format!("\n  not replaced: {} ({reason})", output::racks::some_of(pods)));
     }
     text
 }
@@ -122,7 +118,7 @@ fn describe_task(TaskStatus { name, state, last_success_ms, error, .. }: &TaskSt
 /// `quelea status`.
 pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
     let view = list::status(context).await?;
-    let StatusView { status, failover, cold_start } = &view;
+    let StatusView { status, failover, racks, cold_start } = &view;
     match format {
         Format::Json => return output::json(&view),
         Format::Name => {
@@ -147,6 +143,9 @@ pub(super) async fn status(context: &Context, format: Format) -> Result<()> {
     }
     for node in failover {
         println!("failover    {}", output::hanging(&describe_failover(node), 12));
+    }
+    for line in output::racks::describe(racks, matches!(format, Format::Wide)) {
+        println!("racks       {}", output::hanging(&line, 12));
     }
     if let Some(cold_start) = cold_start {
         let verdict = if cold_start.starts { "starts" } else { "does not start" };

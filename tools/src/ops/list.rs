@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use client::types::{App, Event, Nodes, Pod, Status, Why};
 use client::{only, routes};
-use sched::Failover;
+use sched::{Failover, RackLoss};
 use serde::Serialize;
 
 use super::app::watch::AppWatcher;
@@ -110,12 +110,13 @@ pub(super) fn is_selected(reason: &str, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(reason))
 }
 
-/// A node's status, and what the loss of each node would do.
+/// A node's status, and what the loss of each node and of each rack would do.
 #[derive(Serialize)]
 pub struct StatusView {
     #[serde(flatten)]
     pub status: Status,
     pub failover: Vec<Failover>,
+    pub racks: Vec<RackLoss>,
     /// `None` unless Quelea boots a machine of the flock.
     pub cold_start: Option<ColdStart>,
 }
@@ -126,8 +127,9 @@ pub async fn status(context: &Context) -> Result<StatusView> {
     // An older node has no forecast, and an operator bound to namespaces may not read it.
     let failover: Vec<Failover> =
         context.endpoint.get(&routes::failover()).await.unwrap_or_default();
+    let racks = context.endpoint.get(&routes::rack_failover()).await.unwrap_or_default();
     let cold_start = nodes(context).await.ok().and_then(|all| cold_start::judge(&all.nodes));
-    Ok(StatusView { status, failover, cold_start })
+    Ok(StatusView { status, failover, racks, cold_start })
 }
 
 /// The nodes, also those that are down, whose builds lack a feature.

@@ -28,6 +28,27 @@ fn on_node(flock: &Flock, node: &str, script: &str) {
 }
 
 #[test]
+fn status_forecasts_the_loss_of_each_rack() {
+    let flock = Flock::up("rack-forecast", 3);
+    flock.ok(&["run", &flock.file("web.toml", &hello_spec(3, ""))]);
+    let set_racks = |racks: [&str; 3]| {
+        for (node, rack) in ["n1", "n2", "n3"].into_iter().zip(racks) {
+            flock.line(&format!("node label {node} rack={rack}"));
+        }
+    };
+    let says = |text: &str| eventually(text, || flock.ok(&["status"]).contains(text));
+    set_racks(["a", "b", "c"]);
+    says("if one of a, b, c is lost: all its replicas start elsewhere");
+    set_racks(["a", "a", "b"]);
+    says("the flock does NOT survive the loss of rack a\n");
+    let status: serde_json::Value =
+        serde_json::from_str(&flock.ok(&["status", "-o", "json"])).unwrap();
+    assert_eq!(status["racks"][0]["keeps_majority"], false, "{status}");
+    set_racks(["a", "a", "a"]);
+    eventually("one rack has no forecast", || !flock.ok(&["status"]).contains("\nracks "));
+}
+
+#[test]
 fn one_of_two_nodes_takes_over_once_it_reaches_its_gateway() {
     let flock = Flock::up("pair", 2);
     flock.ok(&["run", &flock.file("web.toml", &hello_spec(4, ""))]);

@@ -341,6 +341,9 @@ routes! {
         /// Forecasts what each node's death would do to its pods.
         Failover, failover(): GET "/v1/failover", Read, Never,
             "" => "the effect of each node's failure";
+        /// Forecasts what each rack's loss would do to the flock, its apps and its volumes.
+        RackFailover, rack_failover(): GET "/v1/failover/racks", Read, Never,
+            "" => "the effect of each rack's loss";
         /// Lists the moves that would balance the flock.
         Rebalance, rebalance(): GET "/v1/rebalance",
             Read, Never, "?volumes" => "the proposed pod moves";

@@ -286,6 +286,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             rig.command(WriteBackupStatus { key, status: Some(Default::default()) });
         }
         "ForecastFailover" => drop(rig.command(ForecastFailover {})),
+        "ForecastRacks" => drop(rig.command(ForecastRacks { forecast: Default::default() })),
         "PlanRebalance" => drop(rig.command(PlanRebalance { with_volumes: true })),
         "MovePod" => drop(rig.command(MovePod { claim, to })),
         "ReportLoad" => {

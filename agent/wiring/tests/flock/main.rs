@@ -15,6 +15,7 @@ mod network_volumes;
 mod outages;
 mod placement;
 mod plans;
+mod rack_forecast;
 mod replicated_volumes;
 mod rollback;
 mod seats;

@@ -229,7 +229,7 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         names: "NodeVolumes TestClass FlockSnapshots InspectRepository DownloadBackup \
-                RepositoryKeys \
+                RepositoryKeys RackFailover \
                 Failover Rebalance MovePod Availability Power Retry Console Adopt Upgrade \
                 MachineDetail MachineOrder Rack SetRack Keys RotateKeys Strangers \
                 RelayToStranger Netboot NetbootConnection AgentLog DebugNode Settings \
