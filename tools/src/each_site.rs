@@ -76,7 +76,7 @@ fn repeats(command: &mut Command) -> bool {
         | Command::App(AppAction::Ls(list))
         | Command::Pod(PodAction::Ls { watch: list, .. })
         | Command::Namespace(NamespaceAction::Ls(list))
-        | Command::Node(NodeAction::Ls(list)) => !list.watch,
+        | Command::Node(NodeAction::Ls { watch: list, .. }) => !list.watch,
         Command::Image(Image::Pull { .. } | Image::Push { .. })
         | Command::Site(SiteAction::Ls)
         | Command::Why { .. }

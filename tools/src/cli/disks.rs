@@ -29,6 +29,12 @@ pub struct Install {
     /// With --ssh: the rack.toml that has the node's labels, seeds and network
     #[arg(long, value_name = "FILE", requires = "ssh")]
     pub rack: Option<PathBuf>,
+    /// The planned absence of the node while it reboots [default: 15m]
+    #[arg(long = "for", value_name = "DURATION", value_parser = super::spellings::absence, conflicts_with = "ssh")]
+    pub away_s: Option<u64>,
+    /// Ignore disruption budgets
+    #[arg(long, conflicts_with = "ssh")]
+    pub force: bool,
     /// Seconds to wait for the node to boot from its disk
     #[arg(long, default_value_t = 900, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
@@ -75,6 +81,9 @@ pub enum DiskAction {
         /// A boot directory to take e2fsck from [default: the node's disk or boot server]
         #[arg(long, value_name = "DIR")]
         boot: Option<PathBuf>,
+        /// Ignore disruption budgets
+        #[arg(long)]
+        force: bool,
     },
     /// Let an encrypted node start unattended after an update of its firmware, cards or Secure
     /// Boot keys

@@ -33,7 +33,7 @@ pub struct Remove {
     /// Also delete the node's images, logs and volumes; the volumes are listed first
     #[arg(long)]
     pub purge: bool,
-    /// Stop the node's pods without waiting for them to run elsewhere
+    /// Stop the node's pods without waiting for them to run elsewhere, whatever their budgets
     #[arg(long)]
     pub force: bool,
     /// Give up after this many seconds if pods cannot move; nothing is removed then

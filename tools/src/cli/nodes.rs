@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use sched::spec::Selector;
 
 use super::spellings::InvalidValue;
 use super::{DiskAction, Install, Invite, PoolAction, Remove, Unlock, Watch};
@@ -11,7 +12,13 @@ use super::{DiskAction, Install, Invite, PoolAction, Remove, Unlock, Watch};
 #[derive(Subcommand, Debug)]
 pub enum NodeAction {
     /// List nodes
-    Ls(Watch),
+    Ls {
+        /// Select nodes by their labels (rack=r3)
+        #[arg(short = 'l', long, value_name = "LABELS", value_parser = crate::text::selector)]
+        selector: Option<Selector>,
+        #[command(flatten)]
+        watch: Watch,
+    },
     /// Show a node's labels, conditions and hardware
     Inspect {
         /// Node name
@@ -20,11 +27,10 @@ pub enum NodeAction {
     },
     /// Set or remove node labels
     Label {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
+        #[command(flatten)]
+        nodes: LabelTarget,
         /// KEY=VALUE sets a label, KEY- removes it
-        #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
+        #[arg(required_unless_present = "selector", value_name = "KEY=VALUE|KEY-")]
         labels: Vec<String>,
     },
     /// Reserve a node for apps that tolerate a taint
@@ -32,11 +38,10 @@ pub enum NodeAction {
     /// New pods are placed there only if their spec has the taint in `[place] tolerate`. Running
     /// pods stay. A taint is the label taint/KEY.
     Taint {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
+        #[command(flatten)]
+        nodes: LabelTarget,
         /// KEY or KEY=VALUE sets a taint, KEY- removes it
-        #[arg(required = true, value_name = "KEY[=VALUE]|KEY-")]
+        #[arg(required_unless_present = "selector", value_name = "KEY[=VALUE]|KEY-")]
         taints: Vec<String>,
     },
     /// Change grants, capacity, log level, registry proxy or sysctls of nodes
@@ -61,30 +66,41 @@ pub enum NodeAction {
     },
     /// Mark a node as unschedulable; its pods keep running
     Cordon {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
+        #[command(flatten)]
+        nodes: NodeChoice,
+        /// Plan an absence: for this long, its volumes, copies and votes are not replaced
+        #[arg(long = "for", value_name = "DURATION", value_parser = super::spellings::absence)]
+        away_s: Option<u64>,
     },
-    /// Mark a cordoned or drained node as schedulable
-    Uncordon {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-    },
+    /// Mark a cordoned or drained node as schedulable, and end its planned absence
+    Uncordon(NodeChoice),
     /// Cordon a node and move its pods to other nodes
     ///
     /// Each app's disruption budget is respected. Daemons keep running. Volumes move along, and
     /// apps that share a named volume move together. Moved pods get up to a minute to be ready.
+    /// With --for, volumes stay, and their pods are stopped until `uncordon` or the end of that
+    /// time.
+    ///
+    /// Example: quelea node drain -l rack=r3 --for 4h
     Drain(Drain),
     /// Drain a node and reboot it
+    ///
+    /// It waits until apps and replicated volumes can spare the node. With -l it takes one rack at
+    /// a time, its nodes side by side as far as budgets allow, and waits until all are back.
     Reboot(Power),
     /// Drain a node and power it off
+    ///
+    /// It waits until apps and replicated volumes can spare the node. With -l it waits until they
+    /// can spare all selected nodes together.
+    ///
+    /// Example: quelea node poweroff -l rack=r3 --for 4h
     Poweroff(Power),
-    /// Upgrade the kernel and quelead of one node or of all
+    /// Upgrade the kernel and quelead of one node, of some or of all
     ///
     /// With --boot, an installed node writes its idle slot, boots it once, and keeps it only if it
     /// is healthy; any other machine that boots Quelea starts the image by kexec. The image is
-    /// signed with your operator key.
+    /// signed with your operator key. Each machine waits until apps and replicated volumes can
+    /// spare it.
     ///
     /// Example: quelea node upgrade --all --boot boot
     Upgrade(Upgrade),
@@ -176,12 +192,39 @@ pub enum NodeAction {
     },
 }
 
+/// One node, or those with some labels.
+#[derive(Args, Debug)]
+pub struct NodeChoice {
+    /// Node name
+    #[arg(value_name = "NODE", required_unless_present = "selector")]
+    pub target: Option<String>,
+    /// Instead, select nodes by their labels (rack=r3); those that are down are passed over
+    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "target", value_parser = crate::text::selector)]
+    pub selector: Option<Selector>,
+}
+
+/// The nodes of `quelea node label` and `taint`. With a selector, `target` is the first change.
+#[derive(Args, Debug)]
+pub struct LabelTarget {
+    /// Node name; left out with -l
+    #[arg(value_name = "NODE", required_unless_present = "selector")]
+    pub target: Option<String>,
+    /// Select nodes by their labels (rack=r3), also those that are down
+    #[arg(short = 'l', long, value_name = "LABELS", value_parser = crate::text::selector)]
+    pub selector: Option<Selector>,
+}
+
 /// `quelea node drain`.
 #[derive(Args, Debug)]
 pub struct Drain {
-    /// Node name
-    #[arg(value_name = "NODE")]
-    pub target: String,
+    #[command(flatten)]
+    pub nodes: NodeChoice,
+    /// Plan an absence of this length: volumes stay, and their pods stop in place
+    #[arg(long = "for", value_name = "DURATION", value_parser = super::spellings::absence)]
+    pub away_s: Option<u64>,
+    /// Ignore disruption budgets and hard spreads
+    #[arg(long)]
+    pub force: bool,
     /// Do not wait for the pods to move
     #[arg(short, long)]
     pub detach: bool,
@@ -193,13 +236,19 @@ pub struct Drain {
 /// `quelea node reboot`, `quelea node poweroff`.
 #[derive(Args, Debug)]
 pub struct Power {
-    /// Node name
-    #[arg(value_name = "NODE")]
-    pub target: String,
+    #[command(flatten)]
+    pub nodes: NodeChoice,
+    /// Plan an absence: for this long, its volumes, copies and votes are not replaced [default: 15m
+    /// for a reboot]
+    #[arg(long = "for", value_name = "DURATION", value_parser = super::spellings::absence)]
+    pub away_s: Option<u64>,
+    /// Ignore disruption budgets
+    #[arg(long)]
+    pub force: bool,
     /// Wait until the node has left and, for a reboot, until it is back
     #[arg(short, long)]
     pub wait: bool,
-    /// Seconds to wait before giving up
+    /// Seconds for each wait; a node that cannot be spared by then stays up
     #[arg(long, default_value_t = 300, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,
 }
@@ -208,21 +257,24 @@ pub struct Power {
 #[derive(Args, Debug)]
 pub struct Upgrade {
     /// Node name
-    #[arg(value_name = "NODE", required_unless_present = "all")]
+    #[arg(value_name = "NODE", required_unless_present_any = ["all", "selector"])]
     pub target: Option<String>,
-    /// Upgrade all nodes, one at a time while the flock is healthy. Without --boot: those installed
+    /// Upgrade all nodes that are up: one alone, then rack by rack. Without --boot: those installed
     /// by `quelea up`, to the quelead next to this quelea
     #[arg(long, conflicts_with_all = ["target", "kernel", "initramfs"])]
     pub all: bool,
+    /// As --all, for the nodes with these labels (rack=r3)
+    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with_all = ["target", "kernel", "initramfs"], value_parser = crate::text::selector)]
+    pub selector: Option<Selector>,
     /// The boot directory to upgrade to, made by `quelea boot build`; repeat it for a second
     /// architecture
     #[arg(long, value_name = "DIR", conflicts_with_all = ["kernel", "initramfs"])]
     pub boot: Vec<PathBuf>,
     /// Instead, a kernel image to run until the next reboot
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["all", "boot"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["all", "selector", "boot"])]
     pub kernel: Option<PathBuf>,
     /// The initramfs for --kernel
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["all", "boot"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["all", "selector", "boot"])]
     pub initramfs: Option<PathBuf>,
     /// Kernel command line [default: the current one]
     #[arg(long, value_name = "WORDS")]
@@ -231,6 +283,12 @@ pub struct Upgrade {
     /// rollback
     #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = trial)]
     pub trial: u32,
+    /// The planned absence of each machine that reboots [default: 15m]
+    #[arg(long = "for", value_name = "DURATION", value_parser = super::spellings::absence)]
+    pub away_s: Option<u64>,
+    /// Ignore disruption budgets, and go on while apps lack replicas
+    #[arg(long)]
+    pub force: bool,
     /// Seconds to wait before giving up
     #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = super::spellings::seconds)]
     pub timeout: u64,

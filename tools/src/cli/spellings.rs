@@ -36,6 +36,8 @@ pub(crate) enum InvalidValue {
     PortMapping { text: String, outside: String, inside: String },
     #[error("expected one of {}", records::Verb::ALL.map(records::Verb::as_str).join(", "))]
     Verb,
+    #[error("expected a duration with its unit, such as 30m or 4h")]
+    Absence,
     #[error("expected a time in the future, such as 90d, 12h or 2027-06-30, or `never`")]
     Expiry,
 }
@@ -68,6 +70,12 @@ pub(crate) fn moment(text: &str, now_ms: u64) -> anyhow::Result<String> {
 /// Parses a number of seconds or a duration, rounded up to whole seconds.
 pub(crate) fn seconds(text: &str) -> Result<u64, InvalidValue> {
     text.trim().parse().or_else(|_| Ok(units::duration_ms(text)?.div_ceil(1_000)))
+}
+
+/// Parses the `--for` of a node into seconds. A bare `4` more likely means hours than seconds.
+pub(crate) fn absence(text: &str) -> Result<u64, InvalidValue> {
+    let has_unit = text.ends_with(char::is_alphabetic);
+    seconds(text).ok().filter(|seconds| has_unit && *seconds > 0).ok_or(InvalidValue::Absence)
 }
 
 /// Parses `--expires` into Unix milliseconds, and `never` into 0. A duration needs its unit.
@@ -169,6 +177,8 @@ mod tests {
             (&["scale", "web", "-1"], "absolute number"),
             (&["run", "web", "--replicas", "+1"], "absolute number"),
             (&["run", "web", "--timeout", "-1"], "is not a valid duration"),
+            (&["node", "drain", "n1", "--for", "4"], "with its unit"),
+            (&["node", "cordon", "n1", "--for", "0s"], "with its unit"),
             (&["logs", "web", "--tail", "few"], "or `all`"),
             (&["rollback", "web", "--generation", "last"], "`quelea app history`"),
         ] {

@@ -9,6 +9,7 @@ use crate::cli::{DiskAction, Global, Install, RackAction, Unlock};
 use crate::ops::context::Context;
 use crate::ops::flocks;
 use crate::ops::machine::{self, NodeDisk, encryption, install, rack, rescue};
+use crate::ops::node::gate::Terms;
 use crate::output::{self, Column, Format, column, print_result};
 
 const COLUMNS: &[Column<NodeDisk>] = &[
@@ -45,8 +46,8 @@ pub(super) async fn install(context: &Context, format: Format, args: &Install) -
         },
         false => Action::Install { disks, wipe },
     };
-    let node =
-        install::install(context, &args.target, action, args.boot.as_deref(), args.timeout).await?;
+    let terms = Terms { away_s: args.away_s, force: args.force, timeout_s: args.timeout };
+    let node = install::install(context, &args.target, action, args.boot.as_deref(), terms).await?;
     let message = format!("node {} has booted from slot {} of its disk", node.name, node.slot);
     print_result(format, &node.name, &message, &node)
 }
@@ -96,8 +97,8 @@ pub(super) async fn run(context: &Context, format: Format, action: DiskAction) -
                 format!("{} {}", it.node, it.disk.serial)
             });
         }
-        DiskAction::Repair { target, boot } => {
-            let node = machine::repair(context, &target, boot.as_deref()).await?;
+        DiskAction::Repair { target, boot, force } => {
+            let node = machine::repair(context, &target, boot.as_deref(), force).await?;
             return print_result(
                 format,
                 &target,

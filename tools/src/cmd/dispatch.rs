@@ -12,6 +12,7 @@ use super::deploy::plan;
 use super::flock::{audit, keys, operator, quota};
 use super::image::{export, push, scan};
 use super::monitor::{alerts, events, top, usage};
+use super::node::maintenance;
 use super::pod::{debug, exec, forward, logs};
 use super::{
     app, deploy, disks, image, ingress, list, machines, monitor, net, node, pod, registry, serve,
@@ -22,7 +23,7 @@ use crate::cli::{
     PodAction, Registry,
 };
 use crate::ops::context::Context;
-use crate::ops::node::Power;
+use crate::ops::node::power::Power;
 use crate::output::Format;
 use crate::output::watch::repeat;
 
@@ -149,15 +150,23 @@ async fn run_image(context: Context, typed: &Global, action: Image) -> Result<Ex
 async fn run_node(context: &Context, format: Format, action: NodeAction) -> Result<()> {
     use NodeAction as N;
     match action {
-        N::Ls(it) => repeat(it.watch, format, || list::nodes(context, format)).await,
+        N::Ls { selector, watch } => {
+            repeat(watch.watch, format, || node::ls(context, format, selector.as_ref())).await
+        }
         N::Inspect { target } => node::show(context, format, &target).await,
-        N::Label { target, labels } => node::label(context, format, &target, &labels).await,
-        N::Taint { target, taints } => node::taint(context, format, &target, &taints).await,
-        N::Cordon { target } => node::wish(context, format, &target, CORDON).await,
-        N::Uncordon { target } => node::wish(context, format, &target, "").await,
-        N::Drain(args) => node::drain(context, format, &args).await,
-        N::Reboot(args) => node::power(context, format, &args, Power::Reboot).await,
-        N::Poweroff(args) => node::power(context, format, &args, Power::Off).await,
+        N::Label { nodes, labels } => {
+            maintenance::label(context, format, &nodes, &labels, false).await
+        }
+        N::Taint { nodes, taints } => {
+            maintenance::label(context, format, &nodes, &taints, true).await
+        }
+        N::Cordon { nodes, away_s } => {
+            maintenance::wish(context, format, &nodes, CORDON, away_s).await
+        }
+        N::Uncordon(nodes) => maintenance::wish(context, format, &nodes, "", None).await,
+        N::Drain(args) => maintenance::drain(context, format, &args).await,
+        N::Reboot(args) => maintenance::power(context, format, &args, Power::Reboot).await,
+        N::Poweroff(args) => maintenance::power(context, format, &args, Power::Off).await,
         N::Upgrade(args) => node::upgrade(context, format, &args).await,
         N::Console { target } => node::logs(context, format, &target, true, false).await,
         N::Logs { target, kernel, follow } => {

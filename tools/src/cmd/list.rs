@@ -15,11 +15,6 @@ use crate::output::{self, Format, lists};
 /// How often `ps --watch` refreshes the ages on a terminal.
 const REFRESH: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// `quelea node ls`.
-pub(super) async fn nodes(context: &Context, format: Format) -> Result<()> {
-    lists::print_nodes(format, &list::nodes(context).await?)
-}
-
 /// `quelea ps`.
 pub(super) async fn ps(
     context: &Context,

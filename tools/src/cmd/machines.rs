@@ -22,8 +22,12 @@ pub(super) fn up(global: &Global, args: cli::Up) -> Result<()> {
 }
 
 /// `quelea node upgrade --all`.
-pub(super) fn upgrade_all(global: &Global) -> Result<()> {
-    print_nodes(global.output, &up::renew::all(&super::target(global))?)
+pub(super) fn upgrade_all(global: &Global, args: &cli::Upgrade) -> Result<()> {
+    if args.away_s.is_some() {
+        bail!("without --boot only agents restart, and no node is absent; leave out --for");
+    }
+    let nodes = up::renew::all(&super::target(global), args.selector.as_ref(), args.force)?;
+    print_nodes(global.output, &nodes)
 }
 
 /// `quelea node rm`.

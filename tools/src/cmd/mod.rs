@@ -91,8 +91,10 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
     match cli.command {
         Command::Up(args) => machines::up(global, args)?,
         Command::Node(NodeAction::Rm(args)) => machines::remove(global, args)?,
-        Command::Node(NodeAction::Upgrade(args)) if args.all && args.boot.is_empty() => {
-            machines::upgrade_all(global)?
+        Command::Node(NodeAction::Upgrade(args))
+            if (args.all || args.selector.is_some()) && args.boot.is_empty() =>
+        {
+            machines::upgrade_all(global, &args)?
         }
         Command::Node(NodeAction::Install(args)) if args.ssh.is_some() => {
             disks::install_by_ssh(global, &args)?

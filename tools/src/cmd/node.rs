@@ -1,5 +1,7 @@
 //! Commands for nodes, from `node` to `forget`, and `strangers` and `adopt`.
 
+pub(super) mod maintenance;
+
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -7,13 +9,14 @@ use anyhow::{Result, bail};
 use client::strangers::Card;
 use client::types::MachineDetail;
 use sched::rebalance::Move;
-use sched::record::DRAIN;
+use sched::spec::Selector;
 
 use crate::cli::{self, Global};
 use crate::ops::context::Context;
 use crate::ops::machine::{self, rolling};
 use crate::ops::node::adopt::{self, Adoption, Machine};
-use crate::ops::node::{self, Labels, Power, rebalance};
+use crate::ops::node::gate::{Gate, Terms};
+use crate::ops::node::{self, rebalance, select};
 use crate::ops::upgrade::{self, BootImage};
 use crate::ops::volumes::lost;
 use crate::output::node::states;
@@ -49,6 +52,24 @@ struct NodeView {
     machine: Option<MachineDetail>,
 }
 
+/// `quelea node ls`.
+pub(super) async fn ls(
+    context: &Context,
+    format: Format,
+    selector: Option<&Selector>,
+) -> Result<()> {
+    let mut list = crate::ops::list::nodes(context).await?;
+    if selector.is_some() {
+        list.nodes = select::all(context, selector).await?;
+    }
+    output::lists::print_nodes(format, &list)?;
+    let is_table = matches!(format, Format::Table | Format::Wide);
+    for node in list.nodes.iter().filter(|node| is_table && !node.waits_for.is_empty()) {
+        eprintln!("node {} waits: {}", node.name, node.waits_for);
+    }
+    Ok(())
+}
+
 /// `quelea node inspect NAME`.
 pub(super) async fn show(context: &Context, format: Format, name: &str) -> Result<()> {
     let node = node::get(context, name).await?;
@@ -70,6 +91,10 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
         }
     };
     line("node", &format!("{} ({}{})", node.name, node.state, states(&node)));
+    if node.away_until_ms > 0 {
+        line("absence", &format!("planned until {}", output::time(node.away_until_ms)));
+    }
+    line("waits for", &node.waits_for);
     line("version", &format!("{} (boot {})", node.version, node.boot));
     line("address", &node.address);
     let further = node.nat_addresses.iter().chain(&node.other_addresses);
@@ -120,52 +145,8 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
     Ok(())
 }
 
-/// `quelea node cordon`, `quelea node uncordon`.
-pub(super) async fn wish(context: &Context, format: Format, name: &str, wish: &str) -> Result<()> {
-    let answer = node::set_wish(context, name, wish).await?;
-    let message = match wish {
-        "" => format!("node {name} is uncordoned and takes new pods again"),
-        _ => format!(
-            "node {name} is cordoned and takes no new pods; undo with `quelea node uncordon`"
-        ),
-    };
-    print_result(format, name, &message, &answer)
-}
-
-/// `quelea node drain`.
-pub(super) async fn drain(context: &Context, format: Format, args: &cli::Drain) -> Result<()> {
-    if args.detach {
-        let answer = node::set_wish(context, &args.target, DRAIN).await?;
-        let message = format!("node {} is being drained", args.target);
-        return print_result(format, &args.target, &message, &answer);
-    }
-    let answer = node::drain(context, &args.target, args.timeout).await?;
-    machine::pools::check_drained(&context.after_failover(), &args.target).await?;
-    let message = format!("node {} is drained; undo with `quelea node uncordon`", args.target);
-    print_result(format, &args.target, &message, &answer)
-}
-
-/// `quelea node reboot`, `quelea node poweroff`.
-pub(super) async fn power(
-    context: &Context,
-    format: Format,
-    args: &cli::Power,
-    power: Power,
-) -> Result<()> {
-    let (answer, before) = node::power(context, &args.target, power).await?;
-    if !args.wait {
-        let message = match power {
-            Power::Reboot => format!("node {} will drain and reboot", args.target),
-            Power::Off => format!("node {} will drain and power off", args.target),
-        };
-        return print_result(format, &args.target, &message, &answer);
-    }
-    let node = node::wait_for_power(context, &before, power, args.timeout).await?;
-    let message = match power {
-        Power::Reboot => format!("node {} is back, with kernel {}", args.target, node.kernel),
-        Power::Off => format!("node {} is off ({})", args.target, node.state),
-    };
-    print_result(format, &args.target, &message, &node)
+fn terms(args: &cli::Upgrade) -> Terms {
+    Terms { away_s: args.away_s, force: args.force, timeout_s: args.timeout }
 }
 
 /// `quelea node upgrade NODE`.
@@ -184,8 +165,9 @@ pub(super) async fn upgrade(context: &Context, format: Format, args: &cli::Upgra
     };
     let (kernel, initramfs) = (upgrade::read(kernel)?, upgrade::read(initramfs)?);
     let image = BootImage { kernel, initramfs, cmdline: args.cmdline.clone(), trial_s: args.trial };
+    let (node, gate) = (node::get(context, name).await?, Gate::for_reboot(terms(args)));
     let upgrade::Outcome { before, after, rolled_back } =
-        upgrade::boot_into(context, name, image, args.timeout).await?;
+        upgrade::boot_into(context, &node, async { Ok(image) }, &gate).await?;
     if format == Format::Json {
         output::json(&after)?;
     }
@@ -217,17 +199,15 @@ async fn upgrade_from(
     args: &cli::Upgrade,
     images: &[netboot::BootDir],
 ) -> Result<()> {
-    let options = rolling::Options {
-        cmdline: args.cmdline.clone(),
-        trial_s: args.trial,
-        timeout_s: args.timeout,
-    };
+    let options = rolling::Options { cmdline: args.cmdline.clone(), trial_s: args.trial };
     let Some(name) = &args.target else {
-        return output::lists::print_nodes(format, &rolling::all(context, images, &options).await?);
+        let selector = args.selector.as_ref();
+        let nodes = rolling::all(context, selector, images, &options, terms(args)).await?;
+        return output::lists::print_nodes(format, &nodes);
     };
     let before = node::get(context, name).await?;
-    let after =
-        rolling::one(context, &before, machine::image_for(&before, images)?, &options).await?;
+    let (image, gate) = (machine::image_for(&before, images)?, Gate::for_reboot(terms(args)));
+    let after = rolling::one(context, &before, image, &options, &gate).await?;
     let message = format!(
         "{name} runs kernel {} (was {}) and quelead {} (was {})",
         after.kernel, before.kernel, after.version, before.version
@@ -290,38 +270,6 @@ pub(super) async fn forget(context: &Context, format: Format, name: &str) -> Res
             print_result(format, name, &message, &serde_json::json!({ "name": name }))
         }
     }
-}
-
-/// `quelea node label`.
-pub(super) async fn label(
-    context: &Context,
-    format: Format,
-    name: &str,
-    changes: &[String],
-) -> Result<()> {
-    print_labels(format, name, &node::label(context, name, changes).await?)
-}
-
-/// `quelea node taint`.
-pub(super) async fn taint(
-    context: &Context,
-    format: Format,
-    name: &str,
-    changes: &[String],
-) -> Result<()> {
-    print_labels(format, name, &node::taint(context, name, changes).await?)
-}
-
-fn print_labels(format: Format, name: &str, labels: &Labels) -> Result<()> {
-    let pairs: Vec<String> = labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    let message = match pairs.as_slice() {
-        [] => format!("node {name} has no labels set by operators"),
-        pairs => format!(
-            "labels: node {name} has {} from operators (set with `quelea node label`)",
-            pairs.join(", ")
-        ),
-    };
-    print_result(format, name, &message, labels)
 }
 
 /// `quelea flock rebalance`.

@@ -119,10 +119,10 @@ fn need_for_node(action: &NodeAction) -> Access {
         | N::Settings { .. } => READ_ALL,
         N::Debug { .. } => Access::Flock(Right::Verb(Verb::Debug, None)),
         N::Console { .. } | N::Logs { .. } => Access::Flock(Right::Logs(None)),
-        N::Label { .. } | N::Taint { .. } | N::Cordon { .. } | N::Uncordon { .. } => NODE,
+        N::Label { .. } | N::Taint { .. } | N::Cordon { .. } | N::Uncordon(_) => NODE,
         N::Drain(_) | N::Reboot(_) | N::Poweroff(_) | N::Retry { .. } => NODE,
         N::Upgrade(_) | N::Install(_) | N::Disk(_) | N::Pool(_) | N::Set { .. } => NODE,
-        N::Ls(_) | N::Inspect { .. } | N::Strangers(_) | N::Invite(_) => Access::Nothing,
+        N::Ls { .. } | N::Inspect { .. } | N::Strangers(_) | N::Invite(_) => Access::Nothing,
         N::Adopt(_) | N::Unlock(_) | N::Init { .. } | N::Rm(_) | N::Forget { .. } => {
             Access::Nothing
         }

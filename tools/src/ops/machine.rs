@@ -22,6 +22,7 @@ use setup::order::{Action, Order, Upload};
 
 use super::context::Context;
 use super::node;
+use super::node::gate::{Gate, Terms};
 
 /// Whether Quelea is the PID 1 of this node's own machine.
 #[must_use]
@@ -155,10 +156,22 @@ pub async fn await_reboot(
 }
 
 /// Repairs a node's state file system, and waits until the node has booted with it.
-pub async fn repair(context: &Context, name: &str, boot: Option<&Path>) -> Result<Node> {
+pub async fn repair(
+    context: &Context,
+    name: &str,
+    boot: Option<&Path>,
+    force: bool,
+) -> Result<Node> {
     const TIMEOUT_S: u64 = 900;
     let image = boot.map(open_image).transpose()?;
-    let response = order(context, name, Action::Repair, image.as_ref()).await?;
+    let before = node::get(context, name).await?;
+    let order = order(context, name, Action::Repair, image.as_ref());
+    let gate = Gate::for_reboot(Terms { away_s: None, force, timeout_s: TIMEOUT_S });
+    // Any other node refuses the order, and no pod should move for that.
+    let response = match is_machine(&before) && before.boot_state != "disk" {
+        true => gate.pass(context, &before, order).await?,
+        false => order.await?,
+    };
     context.note(format!("{}; rebooting {name}", response.message));
     // Its boot counter is on the disk that was not mounted.
     let is_back = |node: &Node| node.boot_state == "disk" && node.state == "alive";

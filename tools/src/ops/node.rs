@@ -1,25 +1,30 @@
-//! Operations on one node: its availability, power, labels and membership.
+//! Operations on nodes: their availability, power, labels and membership.
 
 pub mod adopt;
-mod drain;
+pub mod drain;
+pub mod gate;
 pub(crate) mod health;
 pub mod logs;
+pub mod power;
 pub mod rebalance;
+pub(crate) mod rolling;
+pub mod select;
 pub mod settings;
+pub mod waves;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use client::types::{Availability, Node, Nodes, PowerOrder};
+use client::types::{Availability, Node, Nodes};
 use client::{full, routes};
 use compact::BTreeMap;
+use futures_util::future::join_all;
 use hyper::Method;
 use records::{Key, NodeLabels, parse_label};
 use sched::spec::{TAINT_PREFIX, defaults};
 use sched::volume::replicated::{REPLACE_AFTER_LABEL, VERIFY_EVERY_LABEL};
 use serde::Serialize;
 
-pub use self::drain::drain;
 use super::context::Context;
 use super::{values, volumes};
 
@@ -91,40 +96,25 @@ pub async fn set_wish(context: &Context, name: &str, wish: &str) -> Result<Avail
     call(context, name, Method::PUT, &routes::availability(), &wish).await
 }
 
-/// How a node ends after its drain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Power {
-    /// It boots again.
-    Reboot,
-    /// It stays off.
-    Off,
-}
-
-/// Tells a node to drain and then end. Returns its answer, and its state before the order.
-pub async fn power(context: &Context, name: &str, power: Power) -> Result<(PowerOrder, Node)> {
-    let before = get(context, name).await?;
-    let power = if power == Power::Reboot { "reboot" } else { "off" };
-    let order = PowerOrder { power: power.into(), force: false };
-    Ok((call(context, name, Method::POST, &routes::power(), &order).await?, before))
-}
-
-/// Waits until a node has carried out the order of [`power`].
-pub async fn wait_for_power(
+/// Sends a request to all of these nodes at once, and returns their answers in the same order.
+///
+/// # Errors
+/// Some have refused it or do not answer. The others keep the request.
+pub async fn set_availability(
     context: &Context,
-    before: &Node,
-    power: Power,
-    timeout_s: u64,
-) -> Result<Node> {
-    let done = |node: &Node| match power {
-        Power::Reboot => node.boot > before.boot && node.state == "alive",
-        Power::Off => node.state == "left" || node.state == "dead",
-    };
-    let name = &before.name;
-    let Some(node) = until(context, name, Duration::from_secs(timeout_s), done).await? else {
-        let what = if power == Power::Reboot { "rebooted" } else { "powered off" };
-        bail!("node {name} has not {what} after {timeout_s} s; see `quelea node inspect {name}`");
-    };
-    Ok(node)
+    nodes: &[Node],
+    request: &Availability,
+) -> Result<Vec<Availability>> {
+    let path = routes::availability();
+    let requests = nodes.iter().map(|node| call(context, &node.name, Method::PUT, &path, request));
+    let answers: Vec<Result<Availability>> = join_all(requests).await;
+    if nodes.len() > 1 && answers.iter().any(Result::is_err) {
+        let errors = nodes.iter().zip(&answers).filter_map(|(node, answer)| {
+            Some(format!("\n  {}: {:#}", node.name, answer.as_ref().err()?))
+        });
+        bail!("these nodes are not changed; repeat the command:{}", String::from_iter(errors));
+    }
+    answers.into_iter().collect()
 }
 
 /// Takes a node out of maintenance mode by restarting its agent.
@@ -165,8 +155,8 @@ pub async fn replace(context: &Context, name: &str) -> Result<()> {
     revoke_key(context, name).await
 }
 
-/// Sets and removes taints, also in kubectl's spelling. Returns the same as [`label`].
-pub async fn taint(context: &Context, name: &str, changes: &[String]) -> Result<Labels> {
+/// Turns changes of taints, also in kubectl's spelling, into changes of labels.
+pub fn taints_as_labels(changes: &[String]) -> Result<Vec<String>> {
     let as_label = |change: &String| {
         let (taint, removes) = change.strip_suffix('-').map_or((&**change, false), |t| (t, true));
         let (taint, effect) = taint.split_once(':').unwrap_or((taint, "NoSchedule"));
@@ -179,19 +169,56 @@ pub async fn taint(context: &Context, name: &str, changes: &[String]) -> Result<
         let suffix = if removes { "-".to_owned() } else { format!("={value}") };
         Ok(format!("{TAINT_PREFIX}{key}{suffix}"))
     };
-    let changes: Vec<String> = changes.iter().map(as_label).collect::<Result<_>>()?;
-    label(context, name, &changes).await
+    changes.iter().map(as_label).collect()
 }
 
 /// Applies `KEY=VALUE` and `KEY-`. Returns all labels that operators have set on the node.
 pub async fn label(context: &Context, name: &str, changes: &[String]) -> Result<Labels> {
     let node = get(context, name).await?;
+    Ok(label_all(context, &[node], changes).await?.pop().unwrap_or_default())
+}
+
+/// As [`label`], for several nodes. A change that one of them refuses is applied to none.
+pub async fn label_all(
+    context: &Context,
+    nodes: &[Node],
+    changes: &[String],
+) -> Result<Vec<Labels>> {
+    let mut all = Vec::new();
+    for node in nodes {
+        // A label is removed from those that have it.
+        let is_for_others = |change: &String| {
+            removed_label(change).is_some_and(|label| {
+                let has = |node: &Node| node.labels.contains_key(label);
+                !has(node) && nodes.iter().any(has)
+            })
+        };
+        let own = Vec::from_iter(changes.iter().filter(|it| !is_for_others(it)).cloned());
+        all.push(label_record(context, node, &own).await?);
+    }
+    for (record, _) in &all {
+        context.submit(record).await?;
+    }
+    Ok(all.into_iter().map(|(_, labels)| labels).collect())
+}
+
+fn removed_label(change: &str) -> Option<&str> {
+    change.strip_suffix('-').filter(|_| !change.contains('='))
+}
+
+/// The signed record of a node's labels after these changes, and those labels.
+async fn label_record(
+    context: &Context,
+    node: &Node,
+    changes: &[String],
+) -> Result<(gossip::Record, Labels)> {
+    let name = &node.name;
     let key = Key::Labels(name).to_string();
     let last = context.record(&key).await?;
     let body = last.as_ref().and_then(|last| last.body.as_deref());
     let mut given = body.map(NodeLabels::decode).transpose()?.unwrap_or_default();
     for change in changes {
-        if let Some(label) = change.strip_suffix('-').filter(|_| !change.contains('=')) {
+        if let Some(label) = removed_label(change) {
             if given.labels.remove(label).is_none() {
                 match node.label_from.get(label) {
                     Some(from) => bail!(
@@ -222,8 +249,7 @@ pub async fn label(context: &Context, name: &str, changes: &[String]) -> Result<
     }
     records::check_labels(&given.labels)?;
     let body = (!given.labels.is_empty()).then(|| given.encode());
-    context.submit(&context.operator()?.record(&key, last.as_ref(), body)).await?;
-    Ok(given.labels)
+    Ok((context.operator()?.record(&key, last.as_ref(), body), given.labels))
 }
 
 /// Revokes a node's key, which voids its records everywhere and drops it from the member count.

@@ -13,7 +13,9 @@ use setup::service::facts::Facts;
 
 use super::context::{Context, Target};
 use super::flocks::{self, Host, Hosts};
-use super::node::{self, Power, drain, revoke, until};
+use super::node::gate::{Gate, Terms};
+use super::node::power::{self, Power};
+use super::node::{drain, revoke, until};
 use super::ssh::{Sockets, Ssh};
 
 /// How long to wait until the other nodes see that it has left.
@@ -29,6 +31,12 @@ pub struct Options {
     pub force: bool,
     /// How long the drain may take.
     pub timeout_s: u64,
+}
+
+impl Options {
+    fn terms(&self) -> Terms {
+        Terms { away_s: None, force: self.force, timeout_s: self.timeout_s }
+    }
 }
 
 /// The result of a removal.
@@ -113,8 +121,8 @@ pub fn machine(args: &Options, target: &Target) -> Result<bool> {
         context.bundle()?.authority()?;
         leave(&context, name, args).await?;
         if matches!(found.state.as_str(), "alive" | "suspect") {
-            node::power(&context, name, Power::Off).await?;
-            node::wait_for_power(&context, found, Power::Off, args.timeout_s).await?;
+            power::one(&context, name, Power::Off, args.terms()).await?;
+            power::wait(&context, found, Power::Off, args.timeout_s).await?;
         }
         revoke(&context, name).await.map(|()| true)
     })
@@ -137,7 +145,7 @@ async fn leave(context: &Context, name: &str, args: &Options) -> Result<()> {
         return Ok(());
     }
     if !args.force {
-        drain(context, name, args.timeout_s)
+        drain::one(context, name, true, args.timeout_s)
             .await
             .with_context(|| format!("{name} is not removed; --force stops its remaining pods"))?;
     }
@@ -160,6 +168,11 @@ async fn leave(context: &Context, name: &str, args: &Options) -> Result<()> {
         }
         (volumes, false, _) => context
             .note(format!("{name} keeps the volumes of {} in /var/lib/quelea", volumes.join(", "))),
+    }
+    if node.has_gate && !args.force {
+        // A replicated volume may still need its vote. The lease lasts until the node is stopped.
+        let cleared = Gate::for_poweroff(args.terms()).pass(context, node, async { Ok(()) }).await;
+        cleared.with_context(|| format!("{name} is not removed"))?;
     }
     Ok(())
 }

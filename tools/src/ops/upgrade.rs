@@ -11,6 +11,7 @@ use hyper::Method;
 use setup::upgrade::{Order, Part};
 
 use super::context::Context;
+use super::node::gate::Gate;
 use super::node::{self, until};
 use crate::ops::input;
 
@@ -34,29 +35,24 @@ pub struct Outcome {
     pub rolled_back: bool,
 }
 
-/// Signs and sends an image, and waits until the node is back.
+/// Boots a node into an image once it is cleared, and waits until it is back. `image` is awaited
+/// only then, because its copies are large.
 pub async fn boot_into(
     context: &Context,
-    target: &str,
-    image: BootImage,
-    timeout_s: u64,
+    node: &Node,
+    image: impl Future<Output = Result<BootImage>>,
+    gate: &Gate,
 ) -> Result<Outcome> {
-    let BootImage { kernel, initramfs, cmdline, trial_s } = image;
-    let key = context.operator()?;
-    let before = node::get(context, target).await?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let order = Order {
-        node: target.to_owned(),
-        kernel: Part::of(&kernel),
-        initramfs: Part::of(&initramfs),
-        cmdline,
-        trial_s,
-        at_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+    let (target, timeout_s) = (&node.name, gate.terms.timeout_s);
+    let order = async {
+        let image = image.await?;
+        Ok((image.trial_s, send(context, target, image).await?))
     };
-    let body = [order.sign(&key)?, kernel, initramfs].concat();
-    let endpoint = context.reach(target).await?;
-    let started: UpgradeResponse =
-        endpoint.json(Method::POST, &routes::upgrade(), full(body)).await?;
+    // Under another init the node refuses the order, and no pod should move for that.
+    let (trial_s, (before, started)) = match node.phase.is_empty() {
+        true => order.await?,
+        false => gate.pass(context, node, order).await?,
+    };
     context.note(format!("{}: the boot image {} is verified and started", target, started.image));
     // A trial ends when the node is healthy or has rolled back.
     let trial = trial_s > 0;
@@ -73,6 +69,31 @@ pub async fn boot_into(
         );
     };
     Ok(Outcome { before, rolled_back: node.image != started.image, after: node })
+}
+
+/// Signs and sends an image. Returns the node as it was, and its answer.
+async fn send(
+    context: &Context,
+    target: &str,
+    image: BootImage,
+) -> Result<(Node, UpgradeResponse)> {
+    let BootImage { kernel, initramfs, cmdline, trial_s } = image;
+    let key = context.operator()?;
+    let before = node::get(context, target).await?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let order = Order {
+        node: target.to_owned(),
+        kernel: Part::of(&kernel),
+        initramfs: Part::of(&initramfs),
+        cmdline,
+        trial_s,
+        at_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+    };
+    let body = [order.sign(&key)?, kernel, initramfs].concat();
+    let endpoint = context.reach(target).await?;
+    let started: UpgradeResponse =
+        endpoint.json(Method::POST, &routes::upgrade(), full(body)).await?;
+    Ok((before, started))
 }
 
 /// Reads a kernel or an initramfs.

@@ -1,7 +1,7 @@
 //! Formats the state of a node.
 
 use client::types::Node;
-use sched::record::{CORDON, DRAIN};
+use sched::record::{CORDON, DRAIN, REBOOT};
 use sched::spec::TAINT_PREFIX;
 
 pub use crate::ops::node::devices;
@@ -11,10 +11,16 @@ use crate::ops::node::in_maintenance;
 #[must_use]
 pub fn states(node: &Node) -> String {
     let mut text = String::new();
-    if node.wish == DRAIN || node.draining && !in_maintenance(node) {
+    if [DRAIN, REBOOT].contains(&&*node.wish) || node.draining && !in_maintenance(node) {
         text.push_str(", draining");
     } else if node.wish == CORDON {
         text.push_str(", cordoned");
+    }
+    if !node.waits_for.is_empty() {
+        text.push_str(", waiting");
+    }
+    if node.away_until_ms > 0 {
+        text += &format!(", planned absence until {}", super::time(node.away_until_ms));
     }
     if node.behind {
         text.push_str(", behind");
@@ -71,6 +77,12 @@ mod tests {
         assert_eq!(states(&node("", true, "")), ", draining", "its machine ends");
         assert_eq!(states(&node("", true, "maintenance: it fell")), ", maintenance");
         assert_eq!(states(&node(CORDON, true, "maintenance: x")), ", cordoned, maintenance");
+        let away =
+            Node { away_until_ms: 60_000, waits_for: "db".into(), ..node(REBOOT, false, "") };
+        assert_eq!(
+            states(&away),
+            ", draining, waiting, planned absence until 1970-01-01T00:01:00Z"
+        );
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A dev flock for one test, benchmark or demo, driven through `quelea` as a user would.
 
 pub mod link;
+mod power;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -38,6 +38,7 @@ mod life;
 mod links;
 mod lost_data;
 mod machines;
+mod maintenance;
 mod manual;
 mod migration;
 mod minimal;

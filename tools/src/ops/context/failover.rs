@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use client::types::Nodes;
+use client::types::{Node, Nodes};
 use client::{CONNECT_TIMEOUT, Endpoint, routes};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
@@ -37,23 +37,39 @@ impl Failover {
 impl Context {
     /// Learns the addresses of other nodes, while this one can still tell them.
     pub async fn prepare_failover(&self) {
-        self.failover.candidates.get_or_init(|| self.candidates()).await;
+        self.failover.candidates.get_or_init(|| self.candidates(&[])).await;
     }
 
-    async fn candidates(&self) -> Vec<Endpoint> {
+    /// The same operator, connected to a node that is not among those about to go down. `None` if
+    /// no other answers, or if this command runs on one of their machines.
+    pub async fn away_from(&self, leaving: &[Node]) -> Option<Self> {
+        let connected = ask(&self.endpoint).await?.answered_by;
+        if leaving.iter().all(|node| node.name != connected) {
+            return Some(self.at(self.endpoint.clone()));
+        }
+        if matches!(self.endpoint.transport(), Endpoint::Unix(it) if it == Path::new(LOCAL_SOCKET))
+        {
+            return None;
+        }
+        Some(self.at(first_answer(self.candidates(leaving).await.into_iter()).await?))
+    }
+
+    async fn candidates(&self, except: &[Node]) -> Vec<Endpoint> {
+        let is_wanted = |name: &String| except.iter().all(|node| node.name != *name);
         if let Endpoint::Unix(path) = self.endpoint.transport()
             && path != Path::new(LOCAL_SOCKET)
         {
             // The addresses of a dev flock exist only in its own namespaces.
-            let nodes = dev_flocks::read().into_iter().flat_map(|dev| dev.nodes);
-            let sockets = Vec::from_iter(nodes.map(|node| node.socket()));
-            let count = if sockets.contains(path) { CANDIDATES_MAX } else { 0 };
-            return sockets.into_iter().take(count).map(Endpoint::Unix).collect();
+            let nodes = dev_flocks::read().map(|dev| dev.nodes).unwrap_or_default();
+            let count =
+                if nodes.iter().any(|it| it.socket() == *path) { CANDIDATES_MAX } else { 0 };
+            let nodes = nodes.iter().filter(|node| is_wanted(&node.name));
+            return nodes.take(count).map(|node| Endpoint::Unix(node.socket())).collect();
         }
         let Some(Nodes { mut nodes, answered_by, .. }) = ask(&self.endpoint).await else {
             return Vec::new();
         };
-        nodes.retain(|node| node.state == "alive" && node.name != answered_by);
+        nodes.retain(|it| it.state == "alive" && it.name != answered_by && is_wanted(&it.name));
         // Neighbours in the list tend to share a rack.
         let spread = nodes.iter().step_by(nodes.len().div_ceil(CANDIDATES_MAX).max(1));
         let bundle = self.bundle.as_deref();

@@ -9,6 +9,7 @@ use setup::order::Action;
 use super::rolling::{self, Options};
 use crate::ops::context::Context;
 use crate::ops::node;
+use crate::ops::node::gate::{Gate, Terms};
 
 /// The trial of the kernel that an older node needs before it can be installed.
 const TRIAL_S: u32 = 300;
@@ -19,9 +20,9 @@ pub async fn install(
     name: &str,
     action: Action,
     boot: Option<&Path>,
-    timeout_s: u64,
+    terms: Terms,
 ) -> Result<Node> {
-    let before = node::get(context, name).await?;
+    let mut before = node::get(context, name).await?;
     if !super::is_machine(&before) {
         bail!(
             "{name} runs on another operating system; only machines that boot Quelea can be installed, or a rescue system with --ssh"
@@ -36,16 +37,12 @@ pub async fn install(
             format!("{name} runs a build from before installations: pass a new boot directory with --boot DIR")
         })?;
         context.note(format!("{name}: starting the new boot image first"));
-        rolling::one(
-            context,
-            &before,
-            image,
-            &Options { cmdline: None, trial_s: TRIAL_S, timeout_s },
-        )
-        .await?;
+        let options = Options { cmdline: None, trial_s: TRIAL_S };
+        before = rolling::one(context, &before, image, &options, &Gate::for_reboot(terms)).await?;
     }
-    let response = super::order(context, name, action, image.as_ref()).await?;
-    let after = super::await_reboot(context, name, &response, timeout_s).await?;
+    let order = super::order(context, name, action, image.as_ref());
+    let response = Gate::for_reboot(terms).pass(context, &before, order).await?;
+    let after = super::await_reboot(context, name, &response, terms.timeout_s).await?;
     if after.slot.is_empty() {
         bail!(
             "{name} is installed, but has booted from elsewhere; put its disk first in the firmware's boot order"

@@ -1,18 +1,23 @@
-//! Upgrades kernel and agent from a boot directory: on one node, or on all, one at a time.
+//! Upgrades kernel and agent from a boot directory: on one node, or on many, rack by rack.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use client::routes;
 use client::types::{FilesOf, Node, Nodes};
 use netboot::BootDir;
 use sched::record::{CORDON, DRAIN, REBOOT};
+use sched::spec::Selector;
 use setup::order::Action;
 
 use crate::ops::context::Context;
 use crate::ops::lease::{self, Operation};
 use crate::ops::list;
-use crate::ops::node::{self, health};
+use crate::ops::node;
+use crate::ops::node::gate::{Gate, Terms};
+use crate::ops::node::rolling::{self, Step};
+use crate::ops::node::select::{self, names};
+use crate::ops::node::waves::Kind;
 use crate::ops::upgrade::{self, BootImage};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,8 +28,6 @@ pub struct Options {
     pub cmdline: Option<String>,
     /// The node rolls back unless it is healthy after this time; 0 disables that.
     pub trial_s: u32,
-    /// For each wait: of pods to move, of a node to return, of the flock to recover.
-    pub timeout_s: u64,
 }
 
 /// Upgrades one node. Fails if it rolls back.
@@ -33,13 +36,16 @@ pub async fn one(
     before: &Node,
     image: &BootDir,
     options: &Options,
+    gate: &Gate,
 ) -> Result<Node> {
-    let (name, Options { cmdline, trial_s, timeout_s }) = (&before.name, options);
+    let (name, Options { cmdline, trial_s }) = (&before.name, options);
+    let timeout_s = gate.terms.timeout_s;
     let (after, rolled_back) = if before.installed {
         let idle = super::detail(context, name).await?.map(|it| it.default_slot);
         let action = Action::Upgrade { trial_s: *trial_s, cmdline: cmdline.clone() };
-        let response = super::order(context, name, action, Some(image)).await?;
-        let after = super::await_reboot(context, name, &response, *timeout_s).await?;
+        let order = super::order(context, name, action, Some(image));
+        let response = gate.pass(context, before, order).await?;
+        let after = super::await_reboot(context, name, &response, timeout_s).await?;
         // With the same image in both slots, only the slot tells.
         let is_old_slot = before.build == after.build
             && before.slot == after.slot
@@ -47,19 +53,30 @@ pub async fn one(
         let rolled_back = after.build != image.manifest.build || is_old_slot;
         (after, rolled_back)
     } else {
-        let has_moved = move_volumes_out_of_memory(context, before, *timeout_s).await?;
-        let initramfs =
-            Vec::from_iter(image.initrds().into_iter().map(|name| image.file(name))).concat();
-        let files = BootImage {
-            kernel: image.file("vmlinuz").into(),
-            initramfs,
-            cmdline: cmdline.clone(),
-            trial_s: *trial_s,
-        };
-        let outcome = upgrade::boot_into(context, name, files, *timeout_s).await?;
-        if has_moved {
-            node::set_wish(context, name, &before.wish).await?;
+        let is_drained = has_volumes_in_memory(context, before).await?;
+        if is_drained {
+            context.note(format!("{name}: its volumes are in memory; draining it to move them"));
+            node::drain::one(context, name, false, timeout_s).await?;
         }
+        let files = async {
+            // A volume may also have arrived while the node waited.
+            ensure!(
+                !has_volumes_in_memory(context, before).await?,
+                "{name} still has volumes in memory, which a new kernel would lose: see `quelea volume ls`, and move or delete them"
+            );
+            let initrds = Vec::from_iter(image.initrds().into_iter().map(|name| image.file(name)));
+            Ok(BootImage {
+                kernel: image.file("vmlinuz").into(),
+                initramfs: initrds.concat(),
+                cmdline: cmdline.clone(),
+                trial_s: *trial_s,
+            })
+        };
+        let outcome = upgrade::boot_into(context, before, files, gate).await;
+        let restored =
+            if is_drained { node::set_wish(context, name, &before.wish).await.err() } else { None };
+        let outcome = outcome?;
+        restored.map_or(Ok(()), Err)?;
         (outcome.after, outcome.rolled_back)
     };
     if rolled_back {
@@ -72,29 +89,16 @@ pub async fn one(
     Ok(after)
 }
 
-/// A new kernel starts with empty memory. Returns whether the node was drained.
-async fn move_volumes_out_of_memory(
-    context: &Context,
-    node: &Node,
-    timeout_s: u64,
-) -> Result<bool> {
-    let name = &node.name;
-    let path = routes::node_volumes(name);
-    let left = || context.endpoint.get::<Vec<FilesOf>>(&path);
-    if node.boot_state == "disk" || left().await?.is_empty() {
+/// A new kernel starts with empty memory.
+async fn has_volumes_in_memory(context: &Context, node: &Node) -> Result<bool> {
+    if node.installed || node.boot_state == "disk" {
         return Ok(false);
     }
-    context.note(format!("{name}: its volumes are in memory; draining it to move them"));
-    node::drain(context, name, timeout_s).await?;
-    if !left().await?.is_empty() {
-        bail!(
-            "{name} still has volumes in memory, which a new kernel would lose: see `quelea volume ls`, and move or delete them"
-        );
-    }
-    Ok(true)
+    let volumes: Vec<FilesOf> = context.endpoint.get(&routes::node_volumes(&node.name)).await?;
+    Ok(!volumes.is_empty())
 }
 
-/// Moves the pods without volumes away, within their apps' disruption budgets.
+/// Moves the pods without volumes off a node that has no gate, within their apps' budgets.
 async fn evict(context: &Context, node: &Node, timeout_s: u64) -> Result<()> {
     let (name, start) = (&node.name, Instant::now());
     node::set_wish(context, name, REBOOT).await?;
@@ -109,43 +113,74 @@ async fn evict(context: &Context, node: &Node, timeout_s: u64) -> Result<()> {
     Ok(())
 }
 
-async fn evict_and_upgrade(
-    context: &Context,
-    node: &Node,
+struct Upgrade<'a> {
+    images: &'a [BootDir],
+    options: &'a Options,
+    /// No other node could take a pod.
     is_alone: bool,
-    image: &BootDir,
-    options: &Options,
-) -> Result<Node> {
-    // An older node drains only for the 30 s of its shutdown.
-    if is_alone || node.wish == DRAIN || node.build.is_empty() {
-        return one(context, node, image, options).await;
+}
+
+impl Step for Upgrade<'_> {
+    const KIND: Kind = Kind::Upgrade;
+    const DONE: &'static str = "upgraded";
+
+    async fn run(&self, context: &Context, node: &Node, gate: &Gate) -> Result<Node> {
+        let upgrade = one(context, node, super::image_for(node, self.images)?, self.options, gate);
+        // A node without a build id drains only for the 30 s of its shutdown.
+        let cannot_evict = self.is_alone || node.wish == DRAIN || node.build.is_empty();
+        let after = if node.has_gate || gate.terms.force || cannot_evict {
+            upgrade.await?
+        } else {
+            let upgraded = match evict(context, node, gate.terms.timeout_s).await {
+                Ok(()) => upgrade.await,
+                Err(error) => Err(error),
+            };
+            let restored = node::set_wish(context, &node.name, &node.wish).await;
+            upgraded.and_then(|after| restored.map(|_| after))?
+        };
+        let until =
+            if node.installed { "" } else { " until it reboots, because it is not installed" };
+        context.note(format!("{}: upgraded{until}", node.name));
+        Ok(after)
     }
-    let upgraded = match evict(context, node, options.timeout_s).await {
-        Ok(()) => one(context, node, image, options).await,
-        Err(error) => Err(error),
-    };
-    let restored = node::set_wish(context, &node.name, &node.wish).await;
-    upgraded.and_then(|after| restored.map(|_| after))
+
+    /// Its volumes need a node that stays up.
+    async fn needs_own_wave(&self, context: &Context, node: &Node) -> Result<bool> {
+        has_volumes_in_memory(context, node).await
+    }
 }
 
-/// Upgrades every machine that Quelea boots and that runs another image. Stops at the first that
-/// rolls back.
-pub async fn all(context: &Context, images: &[BootDir], options: &Options) -> Result<Nodes> {
-    lease::hold(context, &Operation::upgrade(), Box::pin(in_turn(context, images, options))).await
+/// Upgrades every selected machine that Quelea boots and that runs another image. Stops at the
+/// first that rolls back.
+pub async fn all(
+    context: &Context,
+    selector: Option<&Selector>,
+    images: &[BootDir],
+    options: &Options,
+    terms: Terms,
+) -> Result<Nodes> {
+    let work = Box::pin(in_waves(context, selector, images, options, terms));
+    lease::hold(context, &Operation::upgrade(), work).await
 }
 
-async fn in_turn(context: &Context, images: &[BootDir], options: &Options) -> Result<Nodes> {
-    // An interrupted upgrade leaves a node like that, perhaps with the new image already.
-    for node in list::nodes(context).await?.nodes.iter().filter(|it| it.state == "alive") {
+async fn in_waves(
+    context: &Context,
+    selector: Option<&Selector>,
+    images: &[BootDir],
+    options: &Options,
+    terms: Terms,
+) -> Result<Nodes> {
+    let flock = list::nodes(context).await?.nodes;
+    // Without a lease, an interrupted upgrade leaves a node like that.
+    for node in flock.iter().filter(|it| it.state == "alive" && !it.has_gate) {
         match &*node.wish {
             REBOOT => node::set_wish(context, &node.name, "").await?,
             CORDON if node.draining => node::set_wish(context, &node.name, CORDON).await?,
             _ => continue,
         };
     }
-    health::check(context, ALONE).await.context("no node was upgraded")?;
-    let nodes = list::nodes(context).await?.nodes;
-    let is_alone = nodes.iter().filter(|node| !node.tiebreaker).count() == 1;
+    let is_alone = flock.iter().filter(|node| !node.tiebreaker).count() == 1;
+    let nodes = select::up(context, selector).await?.nodes;
     let (machines, others): (Vec<Node>, Vec<Node>) = nodes.into_iter().partition(super::is_machine);
     let (machines, without_image): (Vec<Node>, Vec<Node>) =
         machines.into_iter().partition(|it| super::image_for(it, images).is_ok());
@@ -153,34 +188,8 @@ async fn in_turn(context: &Context, images: &[BootDir], options: &Options) -> Re
         super::image_for(node, images).context("no node was upgraded")?;
     }
     let is_current = |it: &Node| images.iter().any(|image| it.build == image.manifest.build);
-    let (mut done, due): (Vec<Node>, Vec<Node>) = machines.into_iter().partition(is_current);
-    let names = |nodes: &[Node]| match nodes {
-        [] => "none".to_owned(),
-        _ => Vec::from_iter(nodes.iter().map(|node| node.name.as_str())).join(", "),
-    };
-    for (at, node) in due.iter().enumerate() {
-        let name = &node.name;
-        let step = async {
-            let image = super::image_for(node, images)?;
-            done.push(evict_and_upgrade(context, node, is_alone, image, options).await?);
-            let recovered =
-                health::wait(context, Duration::from_secs(options.timeout_s), ALONE).await;
-            recovered.with_context(|| {
-                format!("the flock has been unhealthy since node {name} was upgraded")
-            })
-        };
-        if let Err(error) = step.await {
-            let rest = &due[at + usize::from(done.iter().any(|it| it.name == *name))..];
-            bail!(
-                "{error:#}\n  already upgraded: {}\n  not upgraded: {}",
-                names(&done),
-                names(rest)
-            );
-        }
-        let until =
-            if node.installed { "" } else { " until it reboots, because it is not installed" };
-        context.note(format!("{name}: upgraded{until}"));
-    }
+    let (done, due): (Vec<Node>, Vec<Node>) = machines.into_iter().partition(is_current);
+    rolling::run(context, &Upgrade { images, options, is_alone }, &due, &done, terms).await?;
     if !without_image.is_empty() {
         context.note(format!(
             "not upgraded, because of their architecture: {}; add a second --boot DIR for them",

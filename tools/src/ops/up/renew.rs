@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::routes;
-use client::types::Nodes;
+use client::types::{Node, Nodes};
 use compact::BTreeSet;
+use sched::spec::Selector;
 use setup::service;
 use tokio::runtime::Runtime;
 
@@ -17,14 +18,17 @@ use super::{Files, Machine, inspect_hosts};
 use crate::ops::context::{Context, Target};
 use crate::ops::flocks::{self, Hosts};
 use crate::ops::lease::{self, Operation};
-use crate::ops::node::health;
+use crate::ops::node::health::{self, Baseline};
+use crate::ops::node::select::{self, names};
+use crate::ops::node::waves::{Kind, Plan};
 use crate::ops::ssh::Sockets;
 
 /// The rollback timer; longer than the wait for readiness.
 const ROLLBACK_AFTER_S: u32 = 240;
 /// How long apps may take to be healthy again after a node's upgrade.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
-const ALONE: &str = "`quelea up --upgrade HOST` upgrades one machine regardless";
+const ALONE: &str =
+    "--force goes on regardless, and `quelea up --upgrade HOST` upgrades one machine";
 /// Cancels the rollback.
 const COMMIT: &str = "\
 printf -- '--- quelea\\n'
@@ -39,11 +43,12 @@ systemctl stop quelea-back.timer 2>/dev/null
 [ ! -e /run/quelea-back.sh ] || sh /run/quelea-back.sh
 ";
 
-/// Installs this build of `quelead` on every node that `quelea up` knows. Returns the member list.
+/// Installs this build of `quelead` on every selected node that `quelea up` knows. Returns the
+/// member list. With `force`, the health of apps does not count.
 ///
 /// # Errors
 /// The flock is unhealthy or an upgrade failed. The message lists the nodes already upgraded.
-pub fn all(target: &Target) -> Result<Nodes> {
+pub fn all(target: &Target, selector: Option<&Selector>, force: bool) -> Result<Nodes> {
     let reporter = &*target.reporter;
     let files = Files::read();
     let dir = flocks::directory(target)?;
@@ -59,10 +64,11 @@ pub fn all(target: &Target) -> Result<Nodes> {
     let options = Target { flock: Some(dir.clone()), node: None, ..target.clone() };
     let context = || Context::find(&flocks::choose(options.clone())?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let unchanged = "no node was upgraded";
-    runtime.block_on(health::check(&context()?, ALONE)).context(unchanged)?;
+    let selected = runtime.block_on(select::up(&context()?, selector))?.nodes;
+    let node_of = |name: &str| selected.iter().find(|node| node.name == name);
     let sockets = Sockets::new()?;
-    let named: Vec<String> = hosts.nodes.iter().map(|host| host.ssh.clone()).collect();
+    let named = hosts.nodes.iter().filter(|host| node_of(&host.name).is_some());
+    let named = Vec::from_iter(named.map(|host| host.ssh.clone()));
     let mut machines = inspect_hosts(&sockets, &named, reporter, |facts| {
         files.plan(facts, Some(&flock), &nodes, true)
     })?;
@@ -82,40 +88,93 @@ pub fn all(target: &Target) -> Result<Nodes> {
     }
     let (done, due): (Vec<Machine>, Vec<Machine>) =
         machines.into_iter().partition(|machine| machine.plan.is_done());
-    let names = |machines: &[Machine]| -> Vec<String> {
-        machines.iter().map(|machine| machine.host.name.clone()).collect()
+    let nodes_of = |machines: &[Machine]| {
+        Vec::from_iter(machines.iter().filter_map(|it| node_of(&it.host.name)).cloned())
     };
-    let list = |names: &[String]| if names.is_empty() { "none".into() } else { names.join(", ") };
-    let mut upgraded = names(&done);
-    let in_turn = || {
-        for (at, machine) in due.iter().enumerate() {
-            let name = machine.host.name.as_str();
-            let result = one(&runtime, &dir, machine, &hosts, &files).and_then(|()| {
-                runtime.block_on(health::wait(&context()?, HEALTHY_TIMEOUT, ALONE)).with_context(
-                    || format!("the flock has been unhealthy since node {name} was upgraded"),
-                )
+    let (done, due_nodes) = (nodes_of(&done), nodes_of(&due));
+    let is_strict = health::report_older(&context()?, &due_nodes) && !force;
+    if is_strict {
+        runtime.block_on(health::check(&context()?, ALONE, &[])).context("no node was upgraded")?;
+    }
+    let upgrade = |node: &Node| {
+        let machine = due.iter().find(|it| it.host.name == node.name);
+        let machine = machine.context("internal error: a node to upgrade has no machine")?;
+        one(&runtime, &dir, machine, &hosts, &files)
+            .inspect(|()| reporter.note(&format!("{}: upgraded", node.name)))
+    };
+    let rollout = Rollout { runtime: &runtime, context: &context, is_strict, force };
+    let mut plan = Plan::new(Kind::AgentUpgrade, due_nodes.iter().map(|node| node.name.clone()));
+    lease::hold_blocking(context()?, &Operation::upgrade(), || {
+        let Err(error) = rollout.run(&mut plan, &upgrade) else { return Ok(()) };
+        let (rest, new): (Vec<&Node>, Vec<&Node>) =
+            due_nodes.iter().partition(|node| !plan.done.contains(&node.name));
+        // The error names those that have failed.
+        let rest = names(rest.into_iter().filter(|node| plan.due.contains(&node.name)));
+        let upgraded = names(done.iter().chain(new));
+        bail!("{error:#}\n  already upgraded: {upgraded}\n  not upgraded: {rest}")
+    })?;
+    let context = context()?;
+    report_skipped_nodes(&context, &selected, &nodes);
+    runtime.block_on(crate::ops::list::nodes(&context))
+}
+
+struct Rollout<'a> {
+    runtime: &'a Runtime,
+    /// Connects anew, because each node's agent restarts at some time.
+    context: &'a dyn Fn() -> Result<Context>,
+    /// Some nodes are of an older release, so the whole flock must be healthy between waves.
+    is_strict: bool,
+    force: bool,
+}
+
+impl Rollout<'_> {
+    fn run(&self, plan: &mut Plan, upgrade: &(impl Fn(&Node) -> Result<()> + Sync)) -> Result<()> {
+        loop {
+            let context = (self.context)()?;
+            let flock: Nodes = self.runtime.block_on(context.endpoint.get(&routes::nodes()))?;
+            plan.peers = self.runtime.block_on(health::peers(&context))?;
+            let Some(wave) = plan.next_wave(&flock.nodes) else {
+                let rest = flock.nodes.iter().filter(|node| plan.due.contains(&node.name));
+                rest.for_each(|node| select::report_passed_over(&context, node));
+                return Ok(());
+            };
+            let baseline = self.runtime.block_on(Baseline::of(&context, &wave.nodes))?;
+            let results = std::thread::scope(|scope| {
+                let threads =
+                    Vec::from_iter(wave.nodes.iter().map(|it| scope.spawn(|| upgrade(it))));
+                Vec::from_iter(threads.into_iter().map(|thread| {
+                    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+                }))
             });
-            if let Err(error) = result {
-                let (upgraded, rest) = (list(&upgraded), list(&names(&due[at + 1..])));
-                bail!("{error:#}\n  already upgraded: {upgraded}\n  not upgraded: {rest}");
+            let mut errors = Vec::new();
+            for (node, result) in wave.nodes.iter().zip(results) {
+                plan.due.remove(&node.name);
+                match result {
+                    Ok(()) => plan.finish(&node.name),
+                    Err(error) => errors.push(format!("{error:#}")),
+                }
             }
-            reporter.note(&format!("{name}: upgraded"));
-            upgraded.push(name.to_owned());
+            if !errors.is_empty() {
+                bail!("{}", errors.join("\n  "));
+            }
+            let context = (self.context)()?;
+            let recovery = self.runtime.block_on(async {
+                match (self.is_strict, self.force) {
+                    (true, _) => health::wait(&context, HEALTHY_TIMEOUT, ALONE, &[]).await,
+                    (false, false) => {
+                        baseline.await_recovery(&context, HEALTHY_TIMEOUT, ALONE).await
+                    }
+                    (false, true) => Ok(()),
+                }
+            });
+            recovery.with_context(|| health::unhealthy_since(&wave.nodes, "upgraded"))?;
         }
-        Ok(())
-    };
-    lease::hold_blocking(context()?, &Operation::upgrade(), in_turn)?;
-    runtime.block_on(async {
-        let context = context()?;
-        report_skipped_nodes(&context, &nodes).await?;
-        crate::ops::list::nodes(&context).await
-    })
+    }
 }
 
 /// Reports how to upgrade the nodes that were not installed over SSH.
-async fn report_skipped_nodes(context: &Context, known: &BTreeSet<String>) -> Result<()> {
-    let nodes: Nodes = context.endpoint.get(&routes::nodes()).await?;
-    for node in nodes.nodes.iter().filter(|node| !known.contains(&node.name)) {
+fn report_skipped_nodes(context: &Context, nodes: &[Node], known: &BTreeSet<String>) {
+    for node in nodes.iter().filter(|node| !known.contains(&node.name)) {
         let address =
             node.api_addresses().first().map(|at| at.ip().to_string()).unwrap_or_default();
         let way = if node.phase.is_empty() {
@@ -125,7 +184,6 @@ async fn report_skipped_nodes(context: &Context, known: &BTreeSet<String>) -> Re
         };
         context.note(format!("node {} was not upgraded; run {way}", node.name));
     }
-    Ok(())
 }
 
 /// Upgrades one node.
