@@ -24,8 +24,13 @@ fn with_files(options: &Options<'_>) -> Rig {
 fn a_move_to_a_node_that_does_not_answer_changes_nothing() {
     let mut rig = with_files(&Options::default());
     rig.peer("n2", &[]);
-    rig.command(MoveFiles { owner: owner(), to: Some("n2".into()), grants: Default::default() })
-        .unwrap();
+    rig.command(MoveFiles {
+        owner: owner(),
+        to: Some("n2".into()),
+        is_forced: false,
+        grants: Default::default(),
+    })
+    .unwrap();
     rig.run_orders();
     let events = rig.events();
     assert!(events.contains("kv.0: cannot move the volumes of kv.0; they stay "), "{events}");
@@ -132,7 +137,12 @@ fn a_failed_move_tries_another_target() {
     }
     let mut target = || {
         let (to, _) = rig
-            .command(MoveFiles { owner: owner(), to: None, grants: Default::default() })
+            .command(MoveFiles {
+                owner: owner(),
+                to: None,
+                is_forced: false,
+                grants: Default::default(),
+            })
             .unwrap();
         rig.run_orders();
         to

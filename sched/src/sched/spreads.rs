@@ -5,9 +5,9 @@ use compact::BTreeSet;
 use rand::Rng;
 
 use super::Sched;
-use crate::api::Output;
+use crate::api::{MemberState, Output};
 use crate::turn::Turn;
-use crate::view::AppKey;
+use crate::view::{AppKey, Node};
 use crate::volume::Owner;
 
 /// The flock is calm this long after a node last came, went or was cordoned.
@@ -30,11 +30,15 @@ impl Sched {
     #[must_use]
     pub fn is_calm(&self) -> bool {
         let view = &self.view;
-        let is_settled = |node: &crate::view::Node| match &node.record {
-            Some(it) if it.is_away(view.wall_ms) || it.is_cleared || !it.waits_for.is_empty() => {
-                node.state == Some(crate::MemberState::Forgotten)
+        let is_settled = |node: &Node| match &node.record {
+            _ if matches!(node.state, None | Some(MemberState::Forgotten)) => true,
+            Some(it) if it.is_away(view.wall_ms) => false,
+            // A node that has left keeps the record of its shutdown.
+            _ if !node.on_roster() => true,
+            Some(it) => {
+                it.has_gate && !(node.live() && (it.is_cleared || !it.waits_for.is_empty()))
             }
-            record => !node.on_roster() || record.as_ref().is_some_and(|it| it.has_gate),
+            None => false,
         };
         self.hold.is_none() && view.now_us >= self.calm_at() && view.nodes.values().all(is_settled)
     }

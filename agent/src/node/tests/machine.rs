@@ -309,3 +309,36 @@ fn a_cordon_outlives_the_reboot_of_an_upgrade() {
         rig.node_view("n1").is_some_and(|it| it.wish == "cordon" && !it.draining)
     });
 }
+
+#[test]
+fn an_order_for_power_waits_for_the_gate_unless_it_is_forced() {
+    let mut rig = with_init();
+    rig.up(&spec("web", "replicas = 2"), 2);
+    rig.peer("n2", &[]).record.availability = "cordon".into();
+    rig.publish_peer("n2");
+    rig.until("n2 takes no pods", |rig| rig.cluster().nodes["n2"].cordoned());
+    told(&mut rig);
+    let order = |is_forced| RequestPower { power: "reboot".into(), is_forced };
+    assert!(rig.command(order(false)).unwrap().is_none());
+    let reason = "app default/web needs 1 of its 2 replicas, and 2 run on node n1";
+    rig.until("it says why", |rig| rig.node_view("n1").unwrap().waits_for == reason);
+    assert_eq!(told(&mut rig), []);
+    assert!(rig.command(order(true)).unwrap().is_some());
+    assert_eq!(told(&mut rig), [ToInit::Power(Power::Reboot)]);
+}
+
+#[test]
+fn the_scheduler_knows_the_conditions_of_sick_hardware_by_their_names() {
+    use events::ConditionReason as Reason;
+    let reasons = [
+        Reason::BondDegraded,
+        Reason::DiskFailing,
+        Reason::LinkFlapping,
+        Reason::MemoryErrors,
+        Reason::MirrorDegraded,
+        Reason::PoolDegraded,
+        Reason::StateDiskFailing,
+        Reason::TemperatureHigh,
+    ];
+    assert_eq!(reasons.map(Reason::as_str), sched::record::HARDWARE_REASONS);
+}

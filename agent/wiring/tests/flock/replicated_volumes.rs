@@ -246,3 +246,35 @@ fn the_plan_of_a_conversion_names_the_node_with_the_data() {
         assert_eq!(Vec::from_iter(plan.start.into_keys()), [home]);
     }
 }
+
+#[test]
+fn one_voter_at_a_time_is_cleared_and_never_the_only_current_copy() {
+    let mut f = Flock::replicated();
+    let voters = ["n1", "n2", "n3"];
+    let report = |f: &mut Flock, is_redundant| {
+        let own = f.nodes["n1"].record.replicas[&SET].clone();
+        let own = ReplicaReport { witness: "n3".into(), is_redundant, ..own };
+        voters.iter().for_each(|it| f.edit(it, |node| _ = node.replicas.insert(SET, own.clone())));
+    };
+    let cleared = |f: &Flock| {
+        let is_cleared = |it: &&str| f.nodes[*it].sched.record_of(it).unwrap().is_cleared;
+        Vec::from_iter(voters.into_iter().filter(is_cleared))
+    };
+    let reboot = Input::Depart(sched::Departure::Reboot { is_forced: false });
+    report(&mut f, false);
+    f.step("n1", reboot.clone());
+    f.run(5 * S);
+    let reason = &f.nodes["n1"].sched.record_of("n1").unwrap().waits_for;
+    assert!(reason.ends_with("on n2 is not current yet"), "{reason}");
+    f.step("n1", Input::Depart(sched::Departure::Stay));
+    report(&mut f, true);
+    voters.iter().for_each(|it| f.step(it, reboot.clone()));
+    for _ in 0..2000 {
+        f.run(S / 200);
+        assert!(cleared(&f).len() <= 1);
+    }
+    let [first] = cleared(&f)[..] else { panic!("none is cleared") };
+    f.leave(first);
+    f.run(30 * S);
+    assert_eq!(cleared(&f), [first]);
+}

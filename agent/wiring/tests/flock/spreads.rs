@@ -166,3 +166,51 @@ fn the_loss_of_one_rack_is_not_waited_out_but_a_scattered_one_is() {
         assert_eq!((running(&flock, "web"), running(&flock, "once")), (24, 24));
     }
 }
+
+#[test]
+fn a_node_that_was_powered_off_for_good_holds_up_no_repair() {
+    let mut flock = after_an_outage(&[app("web", &format!("replicas = 3\n{HARD}"), "")]);
+    flock.step("n5", Input::Depart(sched::Departure::SHUTDOWN));
+    flock.run(S);
+    flock.leave("n5");
+    flock.run(60 * S);
+    assert_eq!(racks(&flock, "web"), [1; 3]);
+}
+
+/// Starts a node as from its disk, which has the records of before the power cut.
+fn start_cold(flock: &mut Flock, name: &str, before: &[(String, Vec<u8>)]) {
+    flock.boot(name, NodeRecord { boot: 1, ..flock.nodes[name].record.clone() }, &[]);
+    flock.step(name, Input::Replaying(true));
+    for (other, body) in before.iter().filter(|(other, _)| other != name) {
+        let (key, body) = (&format!("n/{other}"), Some(body.as_slice()));
+        flock.step(name, Input::Record { key, body, writer: other });
+        flock.step(name, Input::Member { name: other, state: sched::MemberState::Dead });
+    }
+    flock.step(name, Input::Replaying(false));
+}
+
+#[test]
+fn after_a_power_cut_the_quickest_machines_take_only_their_share() {
+    for late_ones_return in [true, false] {
+        let mut flock = Flock::new(9, 3);
+        flock.submit(&app("web", "replicas = 18", ""), false);
+        flock.run(10 * S);
+        let nodes = flock.up();
+        let before = nodes.iter().map(|it| (it.clone(), flock.map[&format!("n/{it}")].0.clone()));
+        let before = Vec::from_iter(before);
+        nodes.iter().for_each(|node| flock.kill(node));
+        flock.run(10 * S);
+        nodes[..5].iter().for_each(|node| start_cold(&mut flock, node, &before));
+        flock.run(60 * S);
+        assert_eq!(racks(&flock, "web").iter().sum::<usize>(), 10);
+        assert!(flock.why("web").to_string().contains("all machines have restarted"));
+        if late_ones_return {
+            nodes[5..].iter().for_each(|node| start_cold(&mut flock, node, &before));
+            flock.run(10 * S);
+            assert_eq!((racks(&flock, "web"), flock.on("web").len()), ([6; 3], 9));
+        } else {
+            flock.run(65 * S);
+            assert_eq!(racks(&flock, "web"), [6; 3]);
+        }
+    }
+}
