@@ -1,6 +1,7 @@
 //! What would happen to each node's pods if that node died now.
 
 mod racks;
+mod replacements;
 
 use compact::BTreeMap;
 use serde::{Deserialize, Serialize};

@@ -6,20 +6,18 @@
 use compact::{BTreeMap, BTreeSet, Sort as _};
 use serde::{Deserialize, Serialize};
 
-use super::{NO_PLACE, Quorum};
-use crate::api::{MemberState, SMALL_FLOCK};
-use crate::catalog::Entry;
-use crate::place::{Placement, Reject, Tally, fits};
+use super::Quorum;
+use super::replacements::{NO_ROOM, Replacements};
+use crate::api::MemberState;
 use crate::record::ClaimState;
 use crate::sched::Sched;
 use crate::spec::{Kind, Spec};
-use crate::view::{Amounts, AppKey, Node, View};
+use crate::view::{AppKey, Node, View};
 use crate::volume::Owner;
 
 const LABEL: &str = "rack";
 /// The work of a step, in nodes and claims that it looks at. It ends with the app that exceeds it.
 const STEP_WORK: usize = 10_000;
-const NO_ROOM: &str = "the other racks have no room for them";
 const NO_VOLUME_MAJORITY: &str = "their volumes lose the majority of their voters";
 
 /// The consequences of losing one rack. Apps are `namespace/app`, volumes as commands take them.
@@ -90,10 +88,7 @@ struct Outage {
     volumes: Vec<Owner>,
     /// The apps that are yet to be placed, by priority.
     apps: BTreeMap<(i32, AppKey), LostPods>,
-    /// What the replacements so far take, by node.
-    taken: BTreeMap<String, Amounts>,
-    /// The node that has got the last pod of [`Outage::deal`].
-    last_dealt: String,
+    replacements: Replacements,
 }
 
 impl Sched {
@@ -109,9 +104,9 @@ impl Sched {
         };
         let states =
             Vec::from_iter(outage.nodes.iter().map(|it| set(view, it, Some(MemberState::Dead))));
-        outage.taken.iter().for_each(|(node, amounts)| view.reserve(node, *amounts));
+        outage.replacements.taken.iter().for_each(|(node, amounts)| view.reserve(node, *amounts));
         let is_done = outage.step(view);
-        outage.taken.iter().for_each(|(node, amounts)| view.release(node, *amounts));
+        outage.replacements.taken.iter().for_each(|(node, amounts)| view.release(node, *amounts));
         for (name, state) in outage.nodes.iter().zip(states) {
             set(view, name, state);
         }
@@ -159,8 +154,8 @@ impl Outage {
                 loss.unreachable_volumes.push(owner.to_string());
             }
         }
-        let (apps, taken, last_dealt) = Default::default();
-        Self { loss, quorum, nodes, listed: 0, volumes, apps, taken, last_dealt }
+        let (apps, replacements) = Default::default();
+        Self { loss, quorum, nodes, listed: 0, volumes, apps, replacements }
     }
 
     /// Returns whether all is worked out. In `view` the rack is dead.
@@ -229,13 +224,7 @@ impl Outage {
         });
         // They are placed even without a majority, so that `has_room` has a meaning.
         let slots = Vec::from_iter(pods.iter().map(|(slot, _)| *slot));
-        let unplaced = match slots.is_empty() {
-            true => BTreeMap::new(),
-            false if view.live() > SMALL_FLOCK && needs_only_room(view, key, spec) => {
-                self.deal(view, spec, &slots, &mut work)
-            }
-            false => self.place(view, (key, spec), &slots, &mut work),
-        };
+        let unplaced = self.replacements.place(view, (key, spec), &slots, &mut work);
         self.loss.has_room &= !unplaced.values().any(|reason| *reason == NO_ROOM);
         let mut replaced = 0;
         for (index, (_, name)) in pods.iter().enumerate() {
@@ -253,83 +242,6 @@ impl Outage {
 
     fn wait(&mut self, reason: &str, pod: &str) {
         self.loss.waiting.entry(reason.to_owned()).or_default().push(pod.to_owned());
-    }
-
-    fn take(&mut self, view: &mut View, node: &str, amounts: Amounts) {
-        view.reserve(node, amounts);
-        let taken = self.taken.entry(node.to_owned()).or_default();
-        *taken = taken.plus(amounts);
-    }
-
-    /// Places slots as their coordinator would. Returns why some wait, by their index.
-    fn place(
-        &mut self,
-        view: &mut View,
-        (key, spec): (&AppKey, &Spec),
-        slots: &[u32],
-        work: &mut usize,
-    ) -> BTreeMap<usize, &'static str> {
-        let mut tally = Tally::new(view, key, spec, &|_| false);
-        let mut unplaced = BTreeMap::new();
-        // Each replica with a replicated volume of its own has other nodes to choose from.
-        let batch = if spec.has_data_per_slot() { 1 } else { slots.len() };
-        for (number, slots) in slots.chunks(batch).enumerate() {
-            *work += view.nodes.len() * (2 + slots.len() / 8) + spec.replicas as usize;
-            let (slot, avoid, moves) = (slots[0], &|_: &str| false, false);
-            let targets =
-                Placement { view, key, spec, slot, tally: &tally, avoid, moves }.pick_many(slots);
-            for target in &targets {
-                tally.add(view, spec, target);
-                self.take(view, target, Amounts::of_spec(spec));
-            }
-            if targets.len() < slots.len() {
-                let placement = Placement { view, key, spec, slot, tally: &tally, avoid, moves };
-                let is_full = placement.filter().1.keys().any(|reject| {
-                    matches!(
-                        reject,
-                        Reject::Cpu | Reject::Memory | Reject::Pods | Reject::Devices(_)
-                    )
-                });
-                let reason = if is_full { NO_ROOM } else { NO_PLACE };
-                unplaced
-                    .extend((targets.len()..slots.len()).map(|at| (number * batch + at, reason)));
-            }
-        }
-        unplaced
-    }
-
-    /// As [`Self::place`], but gives each slot to the next node with room. A real placement looks
-    /// at all nodes for each app, which adds up to seconds in a large flock.
-    fn deal(
-        &mut self,
-        view: &mut View,
-        spec: &Spec,
-        slots: &[u32],
-        work: &mut usize,
-    ) -> BTreeMap<usize, &'static str> {
-        use std::ops::Bound::{Excluded, Included, Unbounded};
-
-        let needs = Amounts::of_spec(spec);
-        let is_eligible = |node: &Node| {
-            let record = node.record.as_ref().filter(|record| node.live() && !record.cordoned());
-            record.is_some_and(|record| fits(spec, record).is_ok())
-        };
-        for index in 0..slots.len() {
-            let last = self.last_dealt.as_str();
-            let after = view.nodes.range::<str, _>((Excluded(last), Unbounded));
-            let mut nodes = after.chain(view.nodes.range::<str, _>((Unbounded, Included(last))));
-            let target = nodes.find(|(_, node)| {
-                *work += 1;
-                needs.minus(node.free()) == Amounts::default() && is_eligible(node)
-            });
-            let Some(target) = target.map(|(name, _)| name.clone()) else {
-                let reason = if view.nodes.values().any(is_eligible) { NO_ROOM } else { NO_PLACE };
-                return (index..slots.len()).map(|index| (index, reason)).collect();
-            };
-            self.take(view, &target, needs);
-            self.last_dealt = target;
-        }
-        BTreeMap::new()
     }
 
     /// Checks what is left of a service of which some pods wait, and returns the work.
@@ -377,17 +289,4 @@ fn has_majority(view: &View, owner: &Owner) -> bool {
     let voters = voters.into_iter().filter(|name| !name.is_empty());
     let live = voters.clone().filter(|name| view.nodes.get(*name).is_some_and(Node::live));
     live.count() * 2 > voters.count()
-}
-
-/// Whether no rule ties the place of one of its pods to other pods or to volumes.
-fn needs_only_room(view: &View, key: &AppKey, spec: &Spec) -> bool {
-    let repels = |(other, entry): (&AppKey, &Entry)| {
-        entry.spec.place.apart.iter().any(|rule| rule.selects(other.namespace(), spec))
-    };
-    !spec.place.unique_host
-        && !spec.place.spread.iter().any(|spread| spread.hard)
-        && !view.catalog.has_affinity(key)
-        && !view.catalog.may_repel(key).any(repels)
-        && !spec.is_bound_to_node()
-        && spec.devices().is_empty()
 }

@@ -231,9 +231,13 @@ fn forecast() -> Value {
     const PODS: usize = 30_000;
     let hard = "[place]\nspread = [{ by = \"rack\", mode = \"hard\" }]";
     let mut figures = serde_json::Map::new();
-    for (name, replicas, place) in
-        [("soft", 50, ""), ("single", 1, ""), ("hard", 50, hard), ("large", 10_000, hard)]
-    {
+    for (name, replicas, place) in [
+        ("soft", 50, ""),
+        ("single", 1, ""),
+        ("hard", 50, hard),
+        ("triple", 3, hard),
+        ("large", 10_000, hard),
+    ] {
         let mut node = Coordinator::new();
         for number in 0..PODS {
             let (app, slot) = (format!("a{}", number / replicas), (number % replicas) as u32);

@@ -43,6 +43,7 @@ fn one_rack_has_no_forecast_and_two_have_no_majority() {
 fn the_forecast_comes_true() {
     let hard = "[place]\nspread = [{ by = \"rack\", mode = \"hard\" }]";
     let apart = "[place]\napart = [{ apps = \"app == a\", by = \"rack\" }]";
+    let unique = "[place]\nunique = \"host\"";
     // Each node has room for four pods.
     for (nodes, replicas, place, waits, has_room) in [
         (6, 6, "", 0, true),
@@ -51,6 +52,8 @@ fn the_forecast_comes_true() {
         (6, 9, hard, 2, false),
         (18, 24, "", 0, true),
         (18, 27, "", 6, false),
+        (18, 24, hard, 0, true),
+        (18, 18, unique, 12, true),
         (18, 3, apart, 1, true),
     ] {
         let mut flock = Flock::new(nodes, 3);
