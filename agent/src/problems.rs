@@ -182,8 +182,9 @@ async fn add_maintenance(
     apps: &[App],
     problems: &mut BTreeMap<Id, String>,
 ) -> Result<(), ApiError> {
-    for App { namespace, app, .. } in apps.iter().filter(|it| it.is_degraded()).cloned() {
-        let subject = format!("{namespace}/{app}");
+    for App { namespace, app, .. } in apps.iter().filter(|it| it.is_degraded()) {
+        let (subject, namespace, app) =
+            (format!("{namespace}/{app}"), namespace.clone(), app.clone());
         let read = move |it: &Cluster| {
             let node = it.sched.awaited_node(&namespace, &app)?;
             Some(format!("\nit waits for {node}{}", plan(it, node)))

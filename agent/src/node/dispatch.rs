@@ -380,9 +380,12 @@ impl Shell for Node {
     }
 
     fn pods(&self) -> (usize, usize) {
-        // Named volumes stay on a node that shuts down, and their pods with them.
-        let records = self.pods.iter().map(|(_, pod)| pod.record());
-        let movable = records.filter(|pod| !pod.daemon && pod.volumes.is_empty()).count();
+        // Volumes stay on a node that shuts down, and their pods with them.
+        let is_movable = |pod: &&sched::ClaimRecord| {
+            let spec = self.cluster.sched.spec_of(&pod.namespace, &pod.app);
+            !pod.daemon && pod.volumes.is_empty() && !spec.is_some_and(|spec| spec.has_data())
+        };
+        let movable = self.pods.iter().map(|(_, pod)| pod.record()).filter(is_movable).count();
         (self.pods.count(), movable)
     }
 
