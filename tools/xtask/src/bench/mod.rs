@@ -18,6 +18,7 @@ mod ingress;
 mod map;
 mod net;
 pub(crate) mod peers;
+mod racks;
 mod release;
 mod sched;
 mod sites;
@@ -66,6 +67,7 @@ const BENCHES: &[Bench] = &[
     Bench { name: "map", parts: map::names, run: map::run },
     Bench { name: "net", parts: || net::NAMES.to_vec(), run: net::run },
     Bench { name: "peers", parts: Vec::new, run: peers::run },
+    Bench { name: "racks", parts: || racks::NAMES.to_vec(), run: racks::run },
     Bench { name: "release", parts: || release::NAMES.to_vec(), run: release::run },
     Bench { name: "sched", parts: || sched::NAMES.to_vec(), run: sched::run },
     Bench { name: "sites", parts: || sites::NAMES.to_vec(), run: sites::run },
