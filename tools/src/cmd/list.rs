@@ -1,4 +1,4 @@
-//! Read-only commands: `nodes`, `ps`, `why` and `status`.
+//! Read-only commands: `ps`, `why` and `status`.
 
 use anyhow::Result;
 use client::types::{PublishedPort, TaskStatus};

@@ -92,6 +92,11 @@ fn an_upgrade_restarts_no_pod() {
 }
 
 #[test]
+fn a_rack_is_maintained_and_lost() {
+    follow(&boot("guide-racks", 0), "guides/rack-maintenance");
+}
+
+#[test]
 fn servers_at_three_providers_and_an_office_form_one_flock() {
     follow(&boot("guide-providers", 4), "guides/providers");
 }

@@ -61,7 +61,7 @@ quelea() {
     command quelea "$@" || return
     case "$*" in
     'up --name '*) flock=(--flock "$3") ;;
-    'up '* | 'dev --detach') ;;
+    'up '* | 'dev --detach'*) ;;
     'node upgrade --all')
         pods_after=$(pods)
         return
@@ -134,6 +134,9 @@ before() {
         pack nginx
         ip link add eth1 up address 52:54:00:71:01:01 type bridge
         ip address add 10.0.0.1/24 dev eth1
+        ;;
+    guides/rack-maintenance)
+        pack nginx
         ;;
     guides/providers)
         pack nginx
@@ -211,6 +214,10 @@ after() {
         ;;
     guides/rack)
         quelea node ls -o json | jq -e '[.nodes[].boot_state] == ["disk", "disk", "disk"]'
+        ;;
+    guides/rack-maintenance)
+        # Node N is in the rack N modulo 3.
+        quelea ps db -o json | jq -e '[.pods[] | select(.ready) | .node[1:] | tonumber % 3] | sort == [0, 1, 2]'
         ;;
     guides/providers)
         quelea ps -o json | jq -e '[.pods[].node] | sort == ["n1", "n2", "n3", "n4"]'
