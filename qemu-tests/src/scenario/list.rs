@@ -316,6 +316,11 @@ pub const ALL: &[Scenario] = &[
         "it is converted, resized, moved, overridden, deleted and restored; its data and ports are private; a full disk and lost machines are repaired",
     ),
     full(
+        "replicated_rack_is_away",
+        replicated_volumes::racks::run,
+        "a planned absence replaces no voter and blocks the others' reboots; after a power cut the voters return to three racks",
+    ),
+    full(
         "replicated_disks_fail",
         replicated_volumes::endurance::random,
         "100 faults of both copies, under writers with fsync, empty flushes and O_DIRECT on unequal disks: none hangs or loses a write",
