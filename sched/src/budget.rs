@@ -118,7 +118,12 @@ impl Sched {
     /// leads.
     #[must_use]
     pub fn move_permit(&self, first: &Owner) -> Permit<'_> {
-        self.admit.gate.permit(first.hash())
+        match self.admit.gate.permit(first.hash()) {
+            Permit::Granted if self.has_sibling_in_transit(first) => {
+                Permit::Refused("another replica of its app is being moved")
+            }
+            permit => permit,
+        }
     }
 
     /// Why the users of these volumes on `node` would not be permitted to stop now.

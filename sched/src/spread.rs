@@ -6,7 +6,7 @@ use crate::rebalance::Move;
 use crate::sched::Sched;
 use crate::spec::{Kind, Spec};
 use crate::view::AppKey;
-use crate::volume::{Owner, VolumeError};
+use crate::volume::Owner;
 
 /// An app whose replicas are further from even than its spread allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,44 +129,4 @@ impl Sched {
         }
         tally
     }
-
-    /// The hard spread that a replica's volumes would break by a move. Their domain counts although
-    /// it may be drained, because they would not come back by themselves.
-    pub(crate) fn spread_broken_by<'a>(
-        &self,
-        spec: &'a Spec,
-        tally: &Tally,
-        (from, to): (&str, &str),
-    ) -> Option<&'a str> {
-        let (source, target) = (self.view.nodes.get(from)?, self.view.nodes.get(to)?);
-        if source.record.as_ref().is_some_and(|record| record.is_retiring) {
-            return None;
-        }
-        let breaks = |(level, spread): &(usize, &crate::spec::Spread)| {
-            let (old, new) = (source.label(&spread.by), target.label(&spread.by));
-            let most = tally.domain(*level, old) + spread.max_skew;
-            spread.hard && !old.is_empty() && tally.domain(*level, new) >= most
-        };
-        spec.place.spread.iter().enumerate().find(breaks).map(|(_, spread)| spread.by.as_str())
-    }
-
-    /// Checks again, before a replica stops for its move, that the move keeps its hard spread.
-    ///
-    /// # Errors
-    /// Another replica has moved to the target's domain meanwhile.
-    pub fn check_spread(&self, owner: &Owner, to: &str) -> Result<(), VolumeError> {
-        let spec = self.spec_of(&owner.namespace, &owner.app).filter(|_| !owner.is_named());
-        let Some(spec) = spec.filter(|spec| !spec.has_disk_volumes()) else { return Ok(()) };
-        let tally = self.tally_without(spec, owner, self.node());
-        let Some(by) = self.spread_broken_by(spec, &tally, (self.node(), to)) else {
-            return Ok(());
-        };
-        let rejections = vec![format!("{to}: {}", breaks_text(by))];
-        Err(VolumeError::NoTarget { what: owner.to_string(), rejections })
-    }
-}
-
-/// Why a node is no target for a replica's volumes.
-pub(crate) fn breaks_text(by: &str) -> String {
-    format!("the move would break the hard spread by {by}")
 }

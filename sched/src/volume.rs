@@ -26,6 +26,7 @@ mod kind;
 pub(crate) mod new_log;
 mod pool;
 pub mod replicated;
+mod siblings;
 
 pub use self::pool::DEFAULT_POOL;
 pub use binding::{Binding, Loss, binding_key};

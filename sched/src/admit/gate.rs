@@ -14,6 +14,7 @@ use crate::api::{Departure, Permit};
 use crate::app::App;
 use crate::budget;
 use crate::record::ClaimRecord;
+use crate::spec::Spec;
 use crate::turn::Turn;
 use crate::view::AppKey;
 use crate::volume::Owner;
@@ -87,6 +88,12 @@ impl Gate {
             Stage::Granted => request.takes(*ticket, pod),
             _ => request.spared.contains(&pod.id),
         })
+    }
+
+    /// Whether a pod is to move with its volumes, and so needs all other replicas to stay.
+    pub(super) fn takes_turns(&self, spec: &Spec, claim: &str) -> bool {
+        let moves = |it: &Request| it.stage == Stage::AskingPods && it.claims.contains(claim);
+        spec.keeps_volumes_apart() && self.requests.values().any(moves)
     }
 
     fn is_cleared(&self) -> bool {
@@ -276,8 +283,12 @@ impl Admit {
         let spared = self.gate.requests.get(&ticket).map(|request| &request.spared);
         let pods = self.serving(ticket).map(|pod| (AppKey::of(&pod.record), pod.record.id.clone()));
         let needs_promises = |(key, id): &(AppKey, String)| {
+            let asks = |app: &App| {
+                budget::needed(turn.view, app, turn.me()) > 0
+                    || app.wanted().is_some_and(|spec| self.gate.takes_turns(spec, id))
+            };
             !spared.is_some_and(|spared| spared.contains(id))
-                && apps.get(key).is_some_and(|app| budget::needed(turn.view, app, turn.me()) > 0)
+                && apps.get(key).is_some_and(|app| asks(app))
         };
         pods.filter(needs_promises).collect()
     }

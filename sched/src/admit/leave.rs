@@ -307,7 +307,10 @@ impl Admit {
             Some(_) => spec.replicas.saturating_sub(budget::of_moves(&spec, spec.replicas)),
         };
         let replicas = if leave.coordinator.is_none() { app.slots().end } else { spec.replicas };
-        if enough(turn, key, app, &spec, (needed, replicas), local_pod.record.slot, &leave.answers)
+        let all_stay = leave.answers.values().all(|it| it.as_ref().is_some_and(|s| !s.is_empty()));
+        let (slot, answers) = (local_pod.record.slot, &leave.answers);
+        if (all_stay || !self.gate.takes_turns(&spec, id))
+            && enough(turn, key, app, &spec, (needed, replicas), slot, answers)
         {
             self.leave_now(turn, id);
         } else if leave.answers.values().all(Option::is_some) {

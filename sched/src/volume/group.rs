@@ -10,7 +10,6 @@ use crate::paths::Port;
 use crate::place::{Placement, Reject, Tally, fits};
 use crate::sched::Sched;
 use crate::spec::{BuildFeature, Demand, Kind, Spec, VOLUMES_LEVEL};
-use crate::spread::breaks_text;
 use crate::status::reject_text;
 use crate::view::{Amounts, AppKey, Node};
 
@@ -229,10 +228,8 @@ impl Sched {
         let spec = self.apps.get(&key).and_then(|app| app.wanted());
         let spec = spec.ok_or_else(|| VolumeError::AppStopped { app: key.to_string() })?;
         let tally = &self.tally_without(spec, owner, from);
-        let rejection = |node: &str| {
-            let spread = || self.spread_broken_by(spec, tally, (from, node)).map(breaks_text);
-            self.path_rejection(from, node).or_else(spread)
-        };
+        let conflict = self.sibling_conflicts(owner, from);
+        let rejection = |node: &str| self.path_rejection(from, node).or_else(|| conflict(node));
         let avoid = &|node: &str| {
             node == from || wanted.is_some_and(|wanted| node != wanted) || rejection(node).is_some()
         };
