@@ -25,6 +25,8 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
   --volumes       flocks of --nodes (default 2..7) whose apps share named volumes: racing deployments, moves, restores and
                   deletions under all faults; --json counts the violations of each check
   --replicated    the same for --nodes (default 3..5), with a replicated volume: conversions, failovers, overrides, deletions
+  --racks         flocks of --nodes (default 6..12) in three racks that lose power or their switch while operators drain, reboot
+                  and power off nodes and racks: budgets, hard spreads and the voters of a replicated volume must hold
   --lasting       flocks of --nodes (default 5..12) in which NAT, a flapping or one-way link or a closed port outlasts the heal:
                   the others must agree, start an app, report the port and fail over
   --translated    flocks of --nodes (default 4..12) across providers and routers that restart, beside a stolen node that lies
@@ -144,6 +146,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--replay" => args.replay = true,
             "--volumes" => options.volumes = true,
             "--replicated" => (options.volumes, options.replicated) = (true, true),
+            "--racks" => (options.volumes, options.replicated, options.racks) = (true, true, true),
             "--regressions" => args.regressions = true,
             "--self-test" => args.self_test = true,
             "--twice" => args.twice = true,
@@ -160,6 +163,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
                 | "--seconds"
                 | "--volumes"
                 | "--replicated"
+                | "--racks"
                 | "--lasting"
                 | "--translated"
                 | "--releases"
@@ -169,6 +173,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
     }
     if args.nodes.is_none() {
         let scenario = match args.options {
+            Options { racks: true, .. } => Options::racks,
             Options { replicated: true, .. } => Options::replicated,
             Options { volumes: true, .. } => Options::volumes,
             Options { releases: true, .. } => Options::releases,
@@ -195,6 +200,9 @@ impl Args {
         }
         if let Some(name) = scheduling.first().filter(|_| self.gossip) {
             return Err(format!("{name} is of flocks that schedule, not of --gossip"));
+        }
+        if self.options.racks && min < 6 {
+            return Err(format!("--nodes {min}: --racks needs at least 6"));
         }
         if self.options.replicated && min < 3 {
             return Err(format!("--nodes {min}: --replicated needs at least 3"));
@@ -275,6 +283,7 @@ mod tests {
             ("--nodes 5..3", "--nodes 5..3: the least is more than the most"),
             ("--nodes 3000", "--nodes 3000 takes --gossip: flocks that schedule have at most 2000"),
             ("--gossip --nodes 20000", "--nodes 20000: takes a number from 2 to 16384"),
+            ("--racks --nodes 5..9", "--nodes 5: --racks needs at least 6"),
             ("--seconds 0", "--seconds 0: takes a number from 1 to 31536000"),
             ("--minutes 9999999", "--minutes 9999999: takes a number from 1 to 525600"),
             ("--pace 0", "--pace 0: takes a number from 1 to 1000000"),

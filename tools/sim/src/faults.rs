@@ -152,7 +152,7 @@ impl World {
         self.sides(side, 3, 40);
     }
 
-    fn sides(&mut self, side: Vec<u8>, min_s: u64, max_s: u64) {
+    pub(crate) fn sides(&mut self, side: Vec<u8>, min_s: u64, max_s: u64) {
         if self.options.verbose {
             println!("{:>8} sides {side:?}", self.now / 1000);
         }

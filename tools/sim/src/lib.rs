@@ -26,10 +26,11 @@
 //!   it;
 //! - after the heal: one member view, one map, every slot exactly one ready pod of the newest
 //!   template and one claim, every daemon on every node that it wants, nothing else; and then no
-//!   start.
+//!   start but to repair a spread.
 //!
 //! Named volumes have a scenario of their own in the same world ([`Options::volumes`]), in which
-//! agents and operators run the shipped [`volume_steps`]. So do replicated ones.
+//! agents and operators run the shipped [`volume_steps`]. So do replicated ones, and racks with
+//! their outages and maintenance ([`Options::racks`]).
 //!
 //! A set of runs fails if a fault or reaction in [`marks::REQUIRED`] never occurred, because it
 //! then tested less than it claims.
@@ -88,11 +89,15 @@ const fn replicated(seed: u64) -> Regression {
     Regression { seed, kinds: 25, scenario: Options::replicated }
 }
 
+const fn racks(seed: u64) -> Regression {
+    Regression { seed, kinds: 25, scenario: Options::racks }
+}
+
 /// These always run, with `--nodes 3..24 --seconds 90`. A seed's n-th fault depends only on the
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 56] = [
+pub const REGRESSIONS: [Regression; 59] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -185,6 +190,10 @@ pub const REGRESSIONS: [Regression; 56] = [
     lasting(90142),
     // A death report about a node that was reached only through others was never withdrawn.
     Regression { seed: 11295403463, kinds: 25, scenario: Options::translated },
+    // Two drains moved volumes of one app to the same node, where only one replica could start.
+    racks(21),
+    racks(29),
+    racks(43),
 ];
 
 #[must_use]

@@ -35,6 +35,12 @@ impl Marks {
         REQUIRED_REPLICATED.into_iter().filter(|name| !self.0.contains_key(name)).collect()
     }
 
+    /// As [`missing`](Self::missing), for runs with racks.
+    #[must_use]
+    pub fn missing_racks(&self) -> Vec<&'static str> {
+        REQUIRED_RACKS.iter().copied().filter(|name| !self.0.contains_key(name)).collect()
+    }
+
     /// As [`missing`](Self::missing), for runs with releases.
     #[must_use]
     pub fn missing_releases(&self) -> Vec<&'static str> {
@@ -156,6 +162,34 @@ pub const REQUIRED_REPLICATED: [&str; 11] = [
     "switchover",
 ];
 
+/// Required of runs with racks.
+pub const REQUIRED_RACKS: &[&str] = &[
+    "command timed out",
+    "drained",
+    "fault blackout",
+    "forced stop",
+    "lost voter replaced",
+    "move for a drain",
+    "move within a hard spread",
+    "node drained as planned",
+    "node powered off",
+    "operator update",
+    "power button",
+    "rack drained as planned",
+    "rack power",
+    "rack powered off",
+    "rack switch",
+    "rack uplink",
+    "rebooted",
+    "sched moved spread",
+    "shutdown of a voter",
+    "stop with a volume",
+    "stop without volumes",
+    "two operators at once",
+    "voter kept beyond replace-after",
+    "voter moved",
+];
+
 /// Required of runs with releases.
 pub const REQUIRED_RELEASES: [&str; 10] = [
     "client died before the commit",
@@ -176,6 +210,15 @@ pub const DUPLICATE_VOLUME: &str = "two live volumes of one name";
 pub const LOST_WRITE: &str = "a pod on a volume that lacks a write";
 /// A violation: two pods of a replica can write the same files without `max_surge`.
 pub const TWO_WRITERS: &str = "two writers of one replica";
+
+/// A violation: a voluntary stop exceeds a budget, or waits although the flock is healthy.
+pub const GATE: &str = "gate";
+/// A violation: a hard spread is broken by a move or stays broken, or pods keep moving.
+pub const SPREAD: &str = "spread";
+/// A violation: a voter is replaced without a cause, or two stay in one rack.
+pub const VOTERS: &str = "voters";
+/// A violation: racks that have all returned do not run all replicas.
+pub const NOT_WHOLE: &str = "not whole";
 
 /// Runs from which the marks are required.
 pub const SEEDS_MIN: u64 = 50;

@@ -1,6 +1,7 @@
 //! One node on virtual time: a shell around the shipped [`wiring`]. Its IO is a list of
 //! [`Effect`]s.
 
+mod availability;
 mod images;
 pub mod later;
 mod thief;
@@ -19,6 +20,7 @@ use records::chunks;
 use sched::record::spec_key;
 use sched::{ClaimRecord, NodeRecord, PodObservation, Sched};
 use wiring::Shell;
+use wiring::availability::Availability;
 use wiring::shutdown::{self, Purpose, Shutdown};
 
 use crate::keys;
@@ -103,6 +105,12 @@ pub enum InjectedBug {
     Damping,
     /// A failed release is rolled back only in the app that fails.
     WayBack,
+    /// It goes down without asking the disruption gate.
+    Gate,
+    /// Its drain moves volumes as if it were being removed.
+    Spread,
+    /// It does not announce the planned absence of its shutdown.
+    Absence,
 }
 
 /// The pod address range; small enough that nodes collide on prefixes.
@@ -118,6 +126,8 @@ const TURN_MAX: usize = 200_000;
 const LATER_EVERY: u64 = 50;
 
 enum Todo {
+    /// The scheduler and the flock must be told of a changed [`Availability`].
+    Availability,
     Ipam(ipam::Output),
     Gossip(gossip::Output),
     Sched(Box<sched::Output>),
@@ -174,6 +184,7 @@ pub struct Node {
     /// The time at which a node without peers claims its prefix.
     alone_us: Option<u64>,
     shutdown: Shutdown,
+    pub(crate) availability: Availability,
     broken: Option<InjectedBug>,
     rng: Xoshiro256PlusPlus,
     /// It is stolen and sends false records and messages.
@@ -226,6 +237,7 @@ impl Node {
             }),
             alone_us: Some(now_us + ALONE_US),
             shutdown: Shutdown::default(),
+            availability: Availability::default(),
             broken: boot.broken,
             rng: Xoshiro256PlusPlus::seed_from_u64(boot.seed),
             has_joined: false,
@@ -408,6 +420,12 @@ impl Node {
         !self.shutdown.serves()
     }
 
+    /// Whether its machine is shutting down.
+    #[must_use]
+    pub fn powers_off(&self) -> bool {
+        self.shutdown.moves_away()
+    }
+
     /// An operator forgets a dead node.
     pub fn forget(&mut self, now_us: u64, wall_ms: u64, name: &str, effects: &mut Vec<Effect>) {
         let ended = keys::certify(Key::NodeKey(name), wall_ms, false);
@@ -508,6 +526,7 @@ impl Node {
                     wiring::gossip_event(&mut turn, event);
                 }
                 Todo::Gossip(_) => {}
+                Todo::Availability => turn.apply_availability(),
                 Todo::Sched(output) => wiring::sched_output(&mut turn, *output),
                 Todo::Ipam(output) => wiring::ipam_output(&mut turn, output),
             }
@@ -527,6 +546,7 @@ impl Turn<'_> {
     /// Publishes the node record, but only with pod addresses: no pod could run without.
     fn say(&mut self) {
         let mut record = self.node.record.clone();
+        self.node.availability.describe(&mut record);
         record.stays = self.node.shutdown.stays();
         record.reach.neighbours = wiring::routes::neighbours(&self.node.gossip);
         if let Some(library) = &self.node.library {
@@ -618,6 +638,7 @@ impl Shell for Turn<'_> {
     }
 
     fn record(&mut self, record: &gossip::Record) {
+        self.restore_availability(&record.key, record.body.as_deref());
         self.image_record(&record.key, record.body.as_deref());
     }
 

@@ -4,6 +4,8 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 
+use crate::world::RACKS;
+
 /// All inputs of a run. Printed with every failure.
 #[derive(Clone, Debug, Serialize)]
 pub struct Options {
@@ -27,6 +29,8 @@ pub struct Options {
     pub volumes: bool,
     /// That scenario also has a replicated volume.
     pub replicated: bool,
+    /// Its flock is in three racks, which have outages and maintenance instead of other faults.
+    pub racks: bool,
     /// Operators make releases of projects instead of changing single apps.
     pub releases: bool,
     /// One fault of the network outlasts the heal, and nodes probe their paths.
@@ -61,6 +65,7 @@ impl Options {
             rest_s: 8,
             volumes: false,
             replicated: false,
+            racks: false,
             releases: false,
             has_lasting_fault: false,
             is_translated: false,
@@ -81,6 +86,12 @@ impl Options {
     #[must_use]
     pub fn replicated(seed: u64) -> Self {
         Self { replicated: true, nodes_min: 3, nodes_max: 5, ..Self::volumes(seed) }
+    }
+
+    /// The same in three racks of at least two nodes.
+    #[must_use]
+    pub fn racks(seed: u64) -> Self {
+        Self { racks: true, nodes_min: 2 * RACKS, nodes_max: 4 * RACKS, ..Self::replicated(seed) }
     }
 
     /// The defaults for a seed with a lasting fault, beside which a majority must remain.
@@ -105,6 +116,7 @@ impl Options {
     #[must_use]
     pub fn replay(&self) -> String {
         let scenario = match (self.volumes, self.replicated) {
+            _ if self.racks => " --racks",
             (_, true) => " --replicated",
             (true, _) => " --volumes",
             _ if self.releases => " --releases",
@@ -253,7 +265,7 @@ impl SeedParameters {
         };
         Self {
             nodes,
-            racks: rng.random_range(1..=nodes.min(8)),
+            racks: if options.racks { RACKS } else { rng.random_range(1..=nodes.min(8)) },
             fault_every_ms: rng.random_range(2_000..=15_000) * options.pace.max(1),
             operator_every_ms: rng.random_range(3_000..=20_000) * options.pace.max(1),
             loss: some(&mut rng, 100),

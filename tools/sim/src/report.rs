@@ -4,7 +4,8 @@ use compact::BTreeMap;
 use serde::Serialize;
 
 use crate::marks::{
-    DUPLICATE_VOLUME, LOST_WRITE, Marks, RARE, RARE_NODE_HOURS_MIN, SEEDS_MIN, TWO_WRITERS,
+    DUPLICATE_VOLUME, GATE, LOST_WRITE, Marks, NOT_WHOLE, RARE, RARE_NODE_HOURS_MIN, SEEDS_MIN,
+    SPREAD, TWO_WRITERS, VOTERS,
 };
 use crate::options::{Options, SeedParameters};
 
@@ -124,14 +125,17 @@ impl Summary {
         summary.healed_p50_ms = healed.get(healed.len() / 2).copied().unwrap_or(0);
         summary.healed_max_ms = healed.last().copied().unwrap_or(0);
         let has_volumes = reports.iter().any(|r| r.options.volumes);
+        let has_racks = reports.iter().any(|r| r.options.racks);
         if has_volumes {
-            let count = |kind| (kind, marks.0.remove(kind).unwrap_or(0));
-            summary.violations = [DUPLICATE_VOLUME, LOST_WRITE, TWO_WRITERS].map(count).into();
+            let of_racks = [GATE, SPREAD, VOTERS, NOT_WHOLE].into_iter().filter(|_| has_racks);
+            let kinds = [DUPLICATE_VOLUME, LOST_WRITE, TWO_WRITERS].into_iter().chain(of_racks);
+            summary.violations = kinds.map(|it| (it, marks.0.remove(it).unwrap_or(0))).collect();
             // The goal does not allow for an operator's repairs.
             summary.healed_slow.clear();
         }
         if summary.seeds >= SEEDS_MIN {
             summary.missing_marks = match has_volumes {
+                true if has_racks => marks.missing_racks(),
                 true if reports.iter().all(|r| r.options.replicated) => marks.missing_replicated(),
                 true => marks.missing_volumes(),
                 false if reports.iter().all(|r| r.options.releases) => marks.missing_releases(),

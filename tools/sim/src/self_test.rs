@@ -1,6 +1,6 @@
 //! `sim --self-test`: tests that take minutes in an unoptimised build, and seconds in this one.
 
-use sim::marks::{DUPLICATE_VOLUME, LOST_WRITE, TWO_WRITERS};
+use sim::marks::{DUPLICATE_VOLUME, GATE, LOST_WRITE, SPREAD, TWO_WRITERS, VOTERS};
 use sim::node::InjectedBug;
 use sim::world::contention;
 use sim::{Options, year};
@@ -9,6 +9,7 @@ use sim::{Options, year};
 pub(crate) fn run() {
     a_failover_that_a_flapping_node_blocks_is_found();
     a_half_undone_release_is_found();
+    each_rule_of_racks_finds_its_bug();
     injected_bugs_are_found();
     injected_volume_bugs_are_found();
     priorities_and_quotas_hold_under_faults();
@@ -41,6 +42,18 @@ fn a_failover_that_a_flapping_node_blocks_is_found() {
     assert!(violation.contains("without power"), "seed {seed}: {violation:?}");
     assert!(run(seed, None).is_empty(), "seed {seed} also fails with damping");
     println!("without damping, seed {seed}: {violation}");
+}
+
+fn each_rule_of_racks_finds_its_bug() {
+    for (bug, rule) in
+        [(InjectedBug::Gate, GATE), (InjectedBug::Spread, SPREAD), (InjectedBug::Absence, VOTERS)]
+    {
+        let options = |seed| Options { safety_s: 10, nodes_max: 7, ..Options::racks(seed) };
+        let run = |seed| sim::run(&Options { broken: Some(bug), ..options(seed) });
+        let found = (0..100).find_map(|seed| run(seed).violations.pop()).unwrap_or_default();
+        assert!(found.contains(&format!("ms: {rule}: ")), "{bug:?}: {found:?}");
+        println!("with the bug {bug:?}: {found}");
+    }
 }
 
 fn injected_bugs_are_found() {

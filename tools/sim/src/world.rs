@@ -27,6 +27,7 @@ pub use contention::{Contention, contention};
 pub use failover::{failover, reboots};
 pub use overload::{Load, Overload, overload};
 pub use replay::{Replay, replay};
+pub(crate) use shared::RACKS;
 pub use split::{CableCut, Tiebreaker, cable_cut, pair_failover};
 
 use std::net::SocketAddr;
@@ -134,6 +135,8 @@ pub struct World {
     operations: u64,
     starts: u64,
     preemptions: u64,
+    /// Pods that have been moved to repair a spread.
+    rebalanced: u64,
     calm: bool,
     keys: rotation::Keys,
     /// The digest behind each image name.
@@ -196,6 +199,7 @@ impl World {
             operations: 0,
             starts: 0,
             preemptions: 0,
+            rebalanced: 0,
             calm: false,
             keys: rotation::Keys::default(),
             named: BTreeMap::new(),
@@ -213,6 +217,9 @@ impl World {
 
     #[must_use]
     pub fn run(mut self) -> Report {
+        if self.options.racks {
+            return self.run_racks();
+        }
         if self.options.volumes {
             return self.run_volumes();
         }
@@ -264,10 +271,10 @@ impl World {
                 self.options.liveness_s
             ));
         } else {
-            // Stops in progress are allowed; starts are not.
-            let starts = self.starts;
+            // Stops in progress are allowed; starts are not, except for the repair of a spread.
+            let (starts, rebalanced) = (self.starts, self.rebalanced);
             self.advance(self.now + self.options.rest_s * S);
-            if self.starts != starts {
+            if self.starts - starts > self.rebalanced - rebalanced {
                 self.violate(format!("{} pods started at rest", self.starts - starts));
             }
             // A lost probe may have made someone suspect for a moment. And each node looks for
@@ -381,7 +388,7 @@ impl World {
                     self.drawing(FAULTS, self.faults, |world| {
                         let after = world.rng.next_u64() % (2_000 * world.drawn.fault_every_ms) + 1;
                         world.queue.push(world.now + after, Ev::Fault);
-                        world.fault();
+                        if world.options.racks { world.rack_outage() } else { world.fault() }
                     });
                 }
             }
@@ -394,6 +401,8 @@ impl World {
                         world.queue.push(world.now + after, Ev::Operator);
                         if world.options.releases {
                             world.release_project()
+                        } else if world.options.racks {
+                            world.operate_racks()
                         } else {
                             world.operate()
                         }

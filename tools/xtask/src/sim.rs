@@ -11,20 +11,22 @@ use crate::run;
 use crate::test::{Run, Tier};
 
 /// The default tier: fixed seeds, few enough for the unoptimised simulator of the tests' build.
-const SHORT: [(&str, &str); 6] = [
+const SHORT: [(&str, &str); 7] = [
     ("translated", "--translated --start 5000 --seeds 2 --nodes 6 --seconds 10"),
     ("releases", "--releases --start 5000 --seeds 6 --nodes 3 --seconds 30"),
     ("lasting", "--lasting --start 5000 --seeds 4 --nodes 5 --seconds 10"),
     ("dense", "--start 5000 --seeds 3 --nodes 3..7"),
     ("volumes", "--volumes --start 5001 --seeds 3"),
     ("replicated", "--replicated --start 5001 --seeds 1"),
+    ("racks", "--racks --start 5000 --seeds 2 --nodes 6 --seconds 40"),
 ];
 
 /// The sets of the full tier whose seeds are fixed.
-const FIXED: [(&str, &str); 5] = [
+const FIXED: [(&str, &str); 6] = [
     ("self-test", "--self-test"),
     ("regressions", "--regressions"),
     ("replicated", "--replicated --start 5000 --seeds 60"),
+    ("racks", "--racks --start 5000 --seeds 60"),
     // Equal seeds give equal traces.
     ("twice", "--start 700 --seeds 10 --twice"),
     // Larger flocks, with enough faults that every kind is required to occur.
@@ -36,13 +38,14 @@ const FIXED: [(&str, &str); 5] = [
 const LONG: &str = "--seeds 230 --seconds 3600 --pace 5";
 
 /// The sets whose seeds differ from day to day.
-const NEW: [(&str, &str); 5] = [
+const NEW: [(&str, &str); 6] = [
     ("new-translated", "--translated --seeds 500"),
     ("new-releases", "--releases --seeds 2000"),
     ("new-lasting", "--lasting --seeds 1000"),
     // Ninety seconds of dense faults, where most bugs were found.
     ("new-dense", "--seeds 1000"),
     ("new-volumes", "--volumes --seeds 500"),
+    ("new-racks", "--racks --seeds 400"),
 ];
 
 /// The minimum size of the long set.

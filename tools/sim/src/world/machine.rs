@@ -61,6 +61,8 @@ pub(crate) struct Machine {
     pub(crate) disk_slow: bool,
     /// If set, its next write is torn; the value seeds the damage.
     pub(crate) tears: Option<u64>,
+    /// It does not boot before this time.
+    pub(crate) off_until_us: u64,
     /// It will not come back.
     pub(crate) gone: bool,
     /// When it last booted or resumed.
@@ -109,6 +111,9 @@ impl World {
             if left > 0 {
                 let name = &self.machines[node].name;
                 return self.violate(format!("{name} ends with {left} pods"));
+            }
+            if self.options.racks {
+                self.check_power_off(node);
             }
         }
         // It waits for its disk.
@@ -199,6 +204,7 @@ pub(super) fn machine(i: usize, racks: usize, clock: Clock) -> Machine {
         clock,
         wall_offset_ms: 0,
         wake_at: None,
+        off_until_us: 0,
         gone: false,
         fresh_us: 0,
         seen: BTreeMap::new(),

@@ -38,7 +38,8 @@ impl World {
         let there = (0..self.machines.len()).filter(|it| !self.machines[*it].gone);
         let seeds: Vec<SocketAddr> = there.take(3).map(|it| self.seed_address(it)).collect();
         let has_images = self.has_images();
-        if self.machines[node].node.is_some() || self.machines[node].gone {
+        let m = &self.machines[node];
+        if m.node.is_some() || m.gone || self.now < m.off_until_us {
             return;
         }
         if self.options.volumes {
@@ -275,6 +276,9 @@ impl World {
             Effect::Fetch(digest) => self.fetch(node, digest),
             Effect::LetGo { digest, named } => self.let_go(node, &digest, named),
             Effect::Stop { claim, grace_ms } => {
+                if self.options.racks {
+                    self.check_stop(node, &claim);
+                }
                 let boot = self.machines[node].boots;
                 let Some(pod) = self.machines[node].kernel.pods.get_mut(&claim) else {
                     // The agent answers for a pod that it does not have.
@@ -336,6 +340,10 @@ impl World {
             Event::Refused { .. } => "sched refused",
             Event::Moving { reason: MoveReason::Drain, .. } => "sched moved drain",
             Event::Moving { reason: MoveReason::Update, .. } => "sched moved update",
+            Event::Moving { reason: MoveReason::Rebalance, .. } => {
+                self.rebalanced += 1;
+                "sched moved spread"
+            }
             Event::Moving { .. } => "sched moved failed",
             Event::Held { reason: Some(Hold::Minority { .. }) } => "sched held minority",
             Event::Held { reason: Some(Hold::MassLoss { .. }) } => "sched held mass loss",

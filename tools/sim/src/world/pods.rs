@@ -95,6 +95,9 @@ impl World {
             }
             None => {
                 pod.running = true;
+                if self.options.racks {
+                    self.note_ready(node, claim);
+                }
                 PodObservation::Running { ip, ready: true }
             }
         };

@@ -12,7 +12,7 @@
 //!   ([`repair`]).
 //!
 //! With [`Options::replicated`](crate::Options::replicated), one more volume is converted, fails
-//! over, and is overridden and deleted ([`replicated`]).
+//! over, and is overridden and deleted ([`replicated`]). The scenario of [`racks`] builds on both.
 
 mod agents;
 mod apps;
@@ -21,6 +21,7 @@ mod connection;
 mod handlers;
 mod ledger;
 mod operators;
+mod racks;
 mod repair;
 mod replicas;
 mod replicated;
@@ -33,6 +34,8 @@ use rand::RngExt;
 use sched::spec::Demand;
 use sched::{Owner, PodObservation};
 use storage::volumes::slots::MovePlan;
+
+pub(crate) use racks::RACKS;
 
 use super::{Ev, S, World};
 use crate::report::Report;
@@ -55,6 +58,7 @@ const LIVENESS_US: u64 = 400 * S;
 pub(crate) enum Event {
     Tick,
     ReplicaTick,
+    RackTick,
     StoreOperator,
     Task(Task),
     /// Work of the agent that had this [`life`](crate::volumes::Store::life).
@@ -105,6 +109,7 @@ pub(crate) struct Scenario {
     pub(super) without_device: BTreeSet<String>,
     /// When the operator of the healed flock loses patience with the replicated volume.
     override_us: Option<u64>,
+    racks: racks::Scenario,
 }
 
 impl World {
@@ -180,6 +185,7 @@ impl World {
                 self.tick_replicas();
                 self.later(replicas::TICK_US, Event::ReplicaTick);
             }
+            Event::RackTick => self.tick_racks(),
             Event::StoreOperator if self.calm => {}
             Event::StoreOperator => self.operate_replicated(),
             Event::Task(task) => tasks::poll(self, task),

@@ -14,7 +14,7 @@ use super::{Event, Work, apps};
 use crate::node::{Effect, InjectedBug, Node};
 use crate::volumes::mover::{self, Flock};
 use crate::volumes::tasks::{Executor, Task};
-use crate::volumes::{AgentPod, NodeView, Store, name};
+use crate::volumes::{AgentPod, NodeView, Store, index, name};
 use crate::world::{Ev, S, WALL_MS, World};
 
 /// The interval at which a paused agent's work is retried.
@@ -32,6 +32,9 @@ impl Flock for World {
     }
 
     fn owners(&self) -> Vec<Owner> {
+        if self.options.racks {
+            return self.shared.racks.owners().chain([apps::replicable()]).collect();
+        }
         (0..apps::VOLUMES)
             .map(apps::volume)
             .chain([apps::replicable()])
@@ -121,6 +124,9 @@ impl Flock for World {
     }
 
     fn handed_over(&mut self, node: usize, plan: &MovePlan, position: usize) {
+        if self.options.racks {
+            self.check_move(&plan.owners[position].0, node, index(&plan.to));
+        }
         if position + 1 == plan.owners.len() {
             self.marks.hit(if position == 0 { "move of one volume" } else { "move of a group" });
         } else if position == 0 {
@@ -228,8 +234,10 @@ impl World {
         }
         writers.iter().for_each(|(pod, mount)| self.write_to(node, pod, mount));
         if self.has_power(node) {
-            let record = self.agent(node).and_then(|agent| agent.sched.record_of(&name(node)));
-            let drains = record.is_some_and(|record| record.drain);
+            let drains = self.agent(node).is_some_and(|agent| match self.options.racks {
+                true => agent.availability.moves_volumes(),
+                false => agent.own_record().is_some_and(|record| record.drain),
+            });
             mover::tick(self, node, drains).expect("the agent runs, and no copy is scheduled");
         }
     }

@@ -133,7 +133,7 @@ impl World {
         Ok(())
     }
 
-    fn inspect_pods(&self, sched: &Sched, spec: &Spec) -> Result<(), Deviation> {
+    pub(super) fn inspect_pods(&self, sched: &Sched, spec: &Spec) -> Result<(), Deviation> {
         let pods = self.machines.iter().flat_map(|m| m.kernel.pods.values());
         let pods: Vec<_> = pods.filter(|pod| pod.claim.spec.app == spec.app).collect();
         let is_whole = if spec.ends() {

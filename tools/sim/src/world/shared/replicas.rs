@@ -132,7 +132,8 @@ impl World {
         fail: Option<bool>,
     ) -> bool {
         let Some(pod) = self.machines[node].kernel.pods.get(claim) else { return false };
-        if pod.claim.spec.is_pinned() || !pod.mounts.is_empty() || pod.stopping {
+        let spec = &pod.claim.spec;
+        if spec.app != apps::STORE || spec.is_pinned() || !pod.mounts.is_empty() || pod.stopping {
             return true;
         }
         let mut pod = pod.clone();

@@ -161,6 +161,9 @@ impl Machine for Shell<'_> {
 
     fn report(&mut self, report: Option<ReplicaReport>) {
         self.world.log(self.node, || format!("set {}: {report:?}", self.set));
+        if let Some(report) = report.as_ref().filter(|_| self.world.options.racks) {
+            self.world.check_layout(report);
+        }
         let reports = &mut self.world.store_mut(self.node).replicas;
         reports.remove(&self.set);
         reports.extend(report.map(|report| (self.set, report)));
