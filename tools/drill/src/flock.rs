@@ -15,7 +15,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::project::TAKEN_PORT;
+use crate::step::rack_of;
 
+/// The nodes of a new flock, unless its project is on racks.
+pub(crate) const NODES: u32 = 3;
 /// A command that takes longer is killed.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(240);
 const STEPS_TIME_MAX: Duration = Duration::from_secs(10);
@@ -81,6 +84,10 @@ impl Process {
         Ok(true)
     }
 
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.started.elapsed() >= COMMAND_TIME_MAX
+    }
+
     /// Signals a process that has not been waited for. Returns the length of its standard error.
     pub(crate) fn signal(&self, signal: Signal) -> Result<usize> {
         let length = fs::read(&self.outputs[1])?.len();
@@ -106,9 +113,9 @@ impl Drop for Process {
 }
 
 impl Flock {
-    /// Starts three nodes with the workload's image, and an app that holds [`TAKEN_PORT`].
-    pub(crate) fn start(binaries: &Path, workload: &Path) -> Result<Self> {
-        let mut flock = Self::empty(binaries, workload, "'$WITNESS', '$PWD/nas'")?;
+    /// Starts nodes with the workload's image, and an app that holds [`TAKEN_PORT`].
+    pub(crate) fn start(binaries: &Path, workload: &Path, nodes: u32) -> Result<Self> {
+        let mut flock = Self::empty(binaries, workload, "'$WITNESS', '$PWD/nas'", nodes)?;
         flock.push_images()?;
         flock.must(&format!(
             "run workload --name other -p {TAKEN_PORT} --replicas 0 -d -- /workload"
@@ -136,6 +143,7 @@ impl Flock {
             &self.quelea.with_file_name(""),
             &workload,
             &format!("'{dir}/nas', '{dir}/witness'"),
+            NODES,
         )?;
         new.must(&format!("image push {dir}/restic --tag restic"))?;
         let line = format!(
@@ -147,7 +155,7 @@ impl Flock {
         Ok((new, reply))
     }
 
-    fn empty(binaries: &Path, workload: &Path, grants: &str) -> Result<Self> {
+    fn empty(binaries: &Path, workload: &Path, grants: &str, nodes: u32) -> Result<Self> {
         let name =
             format!("drill{}-{}", std::process::id(), SERIAL.fetch_add(1, Ordering::Relaxed));
         let dir = std::env::temp_dir().join(format!("quelea-{name}"));
@@ -156,7 +164,7 @@ impl Flock {
             quelea: binaries.join("quelea"),
             name,
             dir,
-            on: ["n1", "n2", "n3"].map(String::from).into(),
+            on: (1..=nodes).map(|number| format!("n{number}")).collect(),
             off: BTreeSet::new(),
             script: Vec::new(),
             files: BTreeMap::new(),
@@ -168,7 +176,8 @@ impl Flock {
         flock.script.push(r#"cp "$(command -v drill-workload)" workload/workload"#.into());
         flock.shell(&format!(r#"echo "host_paths = [{grants}]" >grants.toml"#))?;
         // In the host's network, a dev flock would take the ports that its apps publish.
-        let dev = "quelea dev --detach --second-copies --grants grants.toml";
+        let dev =
+            format!("quelea dev --detach --nodes {nodes} --second-copies --grants grants.toml");
         flock.shell(&format!("unshare -n sh -c 'ip link set lo up && {dev}'"))?;
         Ok(flock)
     }
@@ -277,8 +286,21 @@ impl Flock {
 
     /// The node gets a new link when it starts again.
     pub(crate) fn cut_link(&mut self, node: &str) -> Result<()> {
+        self.set_link(node, "nomaster")
+    }
+
+    pub(crate) fn restore_link(&mut self, node: &str) -> Result<()> {
+        self.set_link(node, "master flock0")
+    }
+
+    fn set_link(&mut self, node: &str, setting: &str) -> Result<()> {
         let supervisor = r#""$(cat "/run/quelea-dev/$QUELEA_DEV/supervisor.pid")""#;
-        self.shell(&format!("nsenter -n -t {supervisor} ip link set {node} nomaster"))
+        self.shell(&format!("nsenter -n -t {supervisor} ip link set {node} {setting}"))
+    }
+
+    /// The nodes of a rack that have power.
+    pub(crate) fn nodes_of(&self, rack: u32) -> Vec<String> {
+        self.on.iter().filter(|node| rack_of(node) == rack).cloned().collect()
     }
 
     pub(crate) fn add_node(&mut self) -> Result<()> {

@@ -1,6 +1,9 @@
 //! Makes steps from a seed. It never sees the flock, so some commands meet a state that they do
 //! not expect, as an operator's do.
 
+mod racks;
+
+pub use self::racks::steps_on_racks;
 use crate::project::{Defect, Format, LOCAL, Project, Service, Settings, StagingCopy};
 use crate::setting::SETTINGS;
 use crate::step::{Action, Fault, Interruption, Step, Target, VolumeVerb};
@@ -41,16 +44,7 @@ pub fn steps_with_backups(seed: u64, count: usize) -> Vec<Step> {
 }
 
 fn generate(seed: u64, count: usize, has_backups: bool) -> Vec<Step> {
-    let mut generator = Generator {
-        random: seed,
-        serial: 1,
-        steps: Vec::new(),
-        project: Project::first(),
-        former_apps: Vec::new(),
-        nodes: vec![1, 2, 3],
-        last_node: 3,
-        is_rough: false,
-    };
+    let mut generator = Generator::new(seed, Project::first(), 3);
     generator.project.format =
         generator.pick(&[Format::Compose, Format::Compose, Format::Specs, Format::Manifests]);
     generator.project.settings =
@@ -87,6 +81,19 @@ struct Generator {
 }
 
 impl Generator {
+    fn new(seed: u64, project: Project, nodes: u32) -> Self {
+        Self {
+            random: seed,
+            serial: 1,
+            steps: Vec::new(),
+            project,
+            former_apps: Vec::new(),
+            nodes: (1..=nodes).collect(),
+            last_node: nodes,
+            is_rough: false,
+        }
+    }
+
     /// SplitMix64, so that a seed keeps its meaning when dependencies are updated.
     fn below(&mut self, limit: usize) -> usize {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -21,6 +21,7 @@ Usage: cargo xtask drill [--release] [OPTIONS]
   --release           Test the latest release instead of this clone
   --binaries DIR      Test the quelea and quelead of this directory
   --backups           Also play backups, restores, recoveries and a failing repository
+  --racks             Play outages and maintenance of racks instead, on six nodes
   --start SEED        The first seed [default: from the clock]
   --seeds COUNT       Number of seeds; each gets a new flock [default: 4]
   --steps COUNT       Steps of each seed [default: 40]
@@ -47,6 +48,7 @@ fn main() -> Result<ExitCode> {
     let mut campaign = Campaign { setup, flocks: 2, replays_max: 12, out: "target/drill".into() };
     let (mut start, mut seeds, mut steps) = (UNIX_EPOCH.elapsed()?.as_secs() * 1000, 4, 40);
     let (mut games, mut parser) = (Vec::new(), lexopt::Parser::from_env());
+    let mut is_on_racks = false;
     while let Some(argument) = parser.next()? {
         match argument {
             Long("binaries") => campaign.setup.binaries = std::path::absolute(parser.value()?)?,
@@ -56,6 +58,7 @@ fn main() -> Result<ExitCode> {
                         .context("restic is missing; `cargo xtask test` unpacks it")?,
                 )
             }
+            Long("racks") => is_on_racks = true,
             Long("start") => start = parser.value()?.parse()?,
             Long("seeds") => seeds = parser.value()?.parse()?,
             Long("steps") => steps = parser.value()?.parse()?,
@@ -84,10 +87,10 @@ fn main() -> Result<ExitCode> {
     }
     ensure!(campaign.flocks.min(seeds).min(steps) > 0, "a count must be at least 1");
     if games.is_empty() {
-        let generate = if campaign.setup.restic.is_some() {
-            generator::steps_with_backups
-        } else {
-            generator::steps
+        let generate = match campaign.setup.restic {
+            _ if is_on_racks => generator::steps_on_racks,
+            Some(_) => generator::steps_with_backups,
+            None => generator::steps,
         };
         let game = |seed| (format!("seed-{seed}"), generate(seed, steps));
         games.extend((start..=u64::MAX).take(seeds).map(game));

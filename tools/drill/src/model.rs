@@ -1,10 +1,11 @@
-//! Judges what commands and faults did, by the five rules of `docs/internals/testing.md`.
+//! Judges what commands and faults did, by the rules of `docs/internals/testing.md`.
 
 mod backups;
 mod data;
 mod effects;
 mod failures;
 mod outages;
+mod racks;
 mod releases;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use std::fmt;
 use serde::Serialize;
 
 pub use self::backups::check_recovery;
+use crate::step::Action;
 use crate::view::{Access, Pod, Turn, View};
 
 /// A broken rule.
@@ -53,6 +55,8 @@ pub struct Model {
     releases: releases::History,
     view: View,
     ignored: Vec<String>,
+    /// The project on racks has been deployed.
+    is_on_racks: bool,
 }
 
 impl Model {
@@ -69,6 +73,9 @@ impl Model {
     /// Takes note of what the step's commands have permitted.
     pub fn begin(&mut self, turns: &[Turn]) {
         turns.iter().filter(|turn| turn.may_have_acted()).for_each(|turn| self.data.permit(turn));
+        self.is_on_racks |= turns
+            .iter()
+            .any(|turn| matches!(&turn.action, Action::Run { project, .. } if project.is_on_racks));
     }
 
     /// The volumes of this node need not be listed any more. Their apps still must not start empty.
@@ -106,6 +113,10 @@ impl Model {
             effects::check_bystanders(turns, before, now),
             outages::check(now),
         ]);
+        if self.is_on_racks {
+            verdicts.extend(turns.iter().map(|turn| racks::check_gate(turn, before, now)));
+            verdicts.push(racks::check_spread(now));
+        }
         verdicts.into_iter().try_for_each(|verdict| self.filter(verdict))
     }
 

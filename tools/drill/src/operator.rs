@@ -9,17 +9,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
-use crate::flock::{Flock, Process, Reply};
+use crate::flock::{Flock, NODES, Process, Reply};
 use crate::model::{Model, Violation, check_recovery};
 use crate::observe;
 use crate::project::{Format, Project};
 use crate::setting::Setting;
-use crate::step::{Action, Fault, Interruption, Step, VolumeVerb};
+use crate::step::{Action, Fault, Interruption, RACK_NODES, Step, VolumeVerb};
 use crate::view::{End, Occasion, Turn, View};
 use crate::witness::Witness;
 
 /// How long an app that is down with a cause gets to recover before the next step.
 const RECOVERY_TIME: Duration = Duration::from_millis(1500);
+/// Shorter than any restart of a pod.
+const WATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Set to end all games at their next check, so that their flocks are removed.
 pub static CANCELLED: AtomicBool = AtomicBool::new(false);
@@ -52,12 +54,15 @@ pub struct Game {
 /// # Errors
 /// The flock cannot be set up, or the drill is cancelled.
 pub fn play(setup: &Setup, steps: &[Step]) -> Result<Game> {
-    let mut flock = Flock::start(&setup.binaries, &setup.workload)?;
+    let is_on_racks = steps.iter().any(Step::is_on_racks);
+    let nodes = if is_on_racks { RACK_NODES } else { NODES };
+    let mut flock = Flock::start(&setup.binaries, &setup.workload, nodes)?;
     setup.restic.iter().try_for_each(|restic| flock.enable_backups(restic))?;
     let witness = Witness::listen(&flock.dir.join("witness/socket"))?;
     let (model, game) = (Model::ignoring(&setup.ignored), Game::default());
+    let patience = setup.patience;
     let mut operator =
-        Operator { flock, witness, model, game, patience: setup.patience, deployed: None };
+        Operator { flock, witness, model, game, patience, deployed: None, is_on_racks };
     operator.settle(&[])?;
     for step in steps {
         if !operator.applies(step)? {
@@ -82,6 +87,7 @@ struct Operator {
     patience: Duration,
     /// The files of the last command, if that has deployed them.
     deployed: Option<Project>,
+    is_on_racks: bool,
 }
 
 impl Operator {
@@ -113,6 +119,9 @@ impl Operator {
             Step::Fault(Fault::PowerOff(node) | Fault::BlankDisk(node) | Fault::Lose(node))
             | Step::Interrupt { by: Interruption::PowerCut(node), .. }
             | Step::CutOff(_, node) => self.can_fail(node),
+            Step::Fault(Fault::RackPower(_) | Fault::RackSwitch { .. }) => {
+                self.flock.off.is_empty()
+            }
             // The other files must be deployed as they are.
             Step::Do(Action::Run { project, .. }) if project.is_partial => {
                 self.deployed.as_ref().is_some_and(|it| it.files()[1..] == project.files()[1..])
@@ -195,7 +204,8 @@ impl Operator {
         Ok(format!("--node {} {line}", self.flock.on[node]))
     }
 
-    fn finish(&mut self, action: &Action, process: Process) -> Result<(Turn, Reply)> {
+    fn finish(&mut self, action: &Action, mut process: Process) -> Result<(Turn, Reply)> {
+        let fewest_replicas = self.watch_replicas(&mut process)?;
         let reply = process.finish()?;
         self.flock.note_reply(&reply);
         self.count(&action.command(), reply.is_ok());
@@ -213,13 +223,28 @@ impl Operator {
             }
             _ => End::Refusal,
         };
-        let mut turn = Turn::new(action.clone(), end);
+        let mut turn = Turn { fewest_replicas, ..Turn::new(action.clone(), end) };
         turn.pods_at_exit = self.witness.pods()?;
         turn.output = format!("{}{}", reply.stdout, reply.stderr);
         if let Action::Volume(name, _) = action {
             turn.archive = observe::writes(self.flock.dir.join(format!("{name}.tar")));
         }
         Ok((turn, reply))
+    }
+
+    /// Returns by app the fewest replicas that run until a command ends.
+    fn watch_replicas(&mut self, process: &mut Process) -> Result<BTreeMap<String, usize>> {
+        if !self.is_on_racks {
+            return Ok(BTreeMap::new());
+        }
+        let mut fewest = View::count_replicas(&self.witness.pods()?);
+        while !process.ends_within(WATCH_INTERVAL)? && !process.is_overdue() {
+            let now = View::count_replicas(&self.witness.pods()?);
+            for (app, count) in &mut fewest {
+                *count = (*count).min(*now.get(app).unwrap_or(&0));
+            }
+        }
+        Ok(fewest)
     }
 
     fn count(&mut self, command: &str, is_ok: bool) {
@@ -318,6 +343,15 @@ impl Operator {
         fault.commands().iter().for_each(|command| self.count(command, true));
         match fault {
             Fault::PowerOff(node) => self.flock.power_off(node)?,
+            Fault::RackPower(rack) => {
+                self.flock.nodes_of(*rack).iter().try_for_each(|it| self.flock.power_off(it))?
+            }
+            Fault::RackSwitch { rack, seconds } => {
+                let nodes = self.flock.nodes_of(*rack);
+                nodes.iter().try_for_each(|node| self.flock.cut_link(node))?;
+                self.flock.shell(&format!("sleep {seconds}"))?;
+                nodes.iter().try_for_each(|node| self.flock.restore_link(node))?;
+            }
             Fault::PowerOn => self.flock.power_on()?,
             Fault::AddNode => self.flock.add_node()?,
             Fault::Repository { is_reachable: false } => {

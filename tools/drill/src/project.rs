@@ -40,6 +40,8 @@ pub struct Project {
     pub is_partial: bool,
     /// The command has `--project staging`.
     pub staging: Option<StagingCopy>,
+    /// Each service of the specs has a replica for each rack, and a hard spread.
+    pub is_on_racks: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -104,6 +106,20 @@ impl Project {
         });
         let file = "compose.yaml".into();
         Self { file, services: services.into(), secret: 1, config: 1, ..Self::default() }
+    }
+
+    /// A database whose replicas have local volumes, and a web server.
+    pub fn on_racks() -> Self {
+        let services = [("db", Some(LOCAL)), ("web", None)].map(|(name, volume)| {
+            let (volume, directory) = (volume.map(String::from), format!("/{name}"));
+            (name.into(), Service { version: 1, volume, directory, has_route: false })
+        });
+        Self {
+            format: Format::Specs,
+            services: services.into(),
+            is_on_racks: true,
+            ..Self::first()
+        }
     }
 
     /// What a pod of this service reports as its version.

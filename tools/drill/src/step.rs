@@ -6,6 +6,17 @@ use serde::{Deserialize, Serialize};
 use crate::project::Project;
 use crate::setting::Setting;
 
+/// The racks of a dev flock, which are numbered from 1.
+pub const RACKS: u32 = 3;
+/// The nodes of a flock for the project on racks.
+pub const RACK_NODES: u32 = 2 * RACKS;
+
+/// A dev flock deals its nodes to the racks in turn.
+pub fn rack_of(node: &str) -> u32 {
+    let number: u32 = node.trim_start_matches('n').parse().unwrap_or(1);
+    (number - 1) % RACKS + 1
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Step {
     Do(Action),
@@ -40,6 +51,12 @@ pub enum Interruption {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fault {
     PowerOff(String),
+    RackPower(u32),
+    /// The nodes of a rack lose their links for a while.
+    RackSwitch {
+        rack: u32,
+        seconds: u32,
+    },
     /// Starts the nodes that are off.
     PowerOn,
     /// All nodes lose power, and return.
@@ -93,6 +110,8 @@ pub enum Action {
     Cordon(String),
     Uncordon(String),
     Drain(String),
+    /// A command for the nodes of a rack.
+    Rack(u32, RackVerb),
     Forget(String),
     Rebalance,
     RotateKey,
@@ -103,6 +122,14 @@ pub enum Action {
     },
     /// Advice of `quelea why` that is none of the above, without the word `quelea`.
     Other(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RackVerb {
+    Drain,
+    /// With `--for`.
+    PlannedDrain,
+    Uncordon,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -130,6 +157,11 @@ pub enum VolumeVerb {
 }
 
 impl Step {
+    /// Whether it needs a flock of [`RACK_NODES`].
+    pub fn is_on_racks(&self) -> bool {
+        matches!(self, Self::Do(Action::Run { project, .. }) if project.is_on_racks)
+    }
+
     pub fn actions(&self) -> Vec<&Action> {
         match self {
             Self::Do(action)
@@ -147,11 +179,11 @@ impl Fault {
     /// The commands that cause it, without their nodes.
     pub fn commands(&self) -> &'static [&'static str] {
         match self {
-            Self::PowerOff(_) | Self::Lose(_) => &["dev kill"],
+            Self::PowerOff(_) | Self::RackPower(_) | Self::Lose(_) => &["dev kill"],
             Self::PowerOn => &["dev start"],
             Self::Blackout | Self::BlankDisk(_) => &["dev kill", "dev start"],
             Self::AddNode => &["dev add"],
-            Self::Repository { .. } | Self::Damage => &[],
+            Self::RackSwitch { .. } | Self::Repository { .. } | Self::Damage => &[],
         }
     }
 }
@@ -187,6 +219,9 @@ impl Action {
             Self::Cordon(node) => format!("cordon {node}"),
             Self::Uncordon(node) => format!("uncordon {node}"),
             Self::Drain(node) => format!("drain {node}"),
+            Self::Rack(rack, RackVerb::Drain) => format!("drain -l rack=r{rack}"),
+            Self::Rack(rack, RackVerb::PlannedDrain) => format!("drain -l rack=r{rack} --for 10m"),
+            Self::Rack(rack, RackVerb::Uncordon) => format!("uncordon -l rack=r{rack}"),
             Self::Forget(node) => format!("forget {node}"),
             Self::Rebalance => "rebalance --yes".into(),
             Self::RotateKey => "keys rotate".into(),

@@ -95,6 +95,8 @@ pub struct Turn {
     pub plan: Option<Plan>,
     /// The processes that ran when the command ended.
     pub pods_at_exit: Vec<Pod>,
+    /// By app, the fewest replicas that ran while the command did. Only on racks.
+    pub fewest_replicas: BTreeMap<String, usize>,
     /// The tar of an export or import.
     pub archive: Writes,
     pub occasion: Occasion,
@@ -139,6 +141,15 @@ pub struct Plan {
 }
 
 impl View {
+    /// By app, the replicas that have a process.
+    pub fn count_replicas(pods: &[Pod]) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for (app, _) in BTreeSet::from_iter(pods.iter().map(|pod| (&pod.app, pod.slot))) {
+            *counts.entry(app.clone()).or_default() += 1;
+        }
+        counts
+    }
+
     pub fn pods_of<'a>(&'a self, app: &'a str) -> impl Iterator<Item = &'a Pod> {
         self.pods.iter().filter(move |pod| pod.app == app)
     }
@@ -192,6 +203,7 @@ impl Turn {
             consents: Vec::new(),
             plan: None,
             pods_at_exit: Vec::new(),
+            fewest_replicas: BTreeMap::new(),
             archive: Writes::new(),
             occasion: Occasion::Plain,
         }

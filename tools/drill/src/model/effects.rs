@@ -2,7 +2,7 @@
 
 use super::data::missing;
 use super::{Verdict, require};
-use crate::step::{Action, Target, VolumeVerb};
+use crate::step::{Action, RackVerb, Target, VolumeVerb, rack_of};
 use crate::view::{End, Occasion, Turn, View};
 
 pub(super) fn check(turn: &Turn, before: &View, now: &View) -> Verdict {
@@ -53,6 +53,10 @@ pub(super) fn has_happened(turn: &Turn, before: &View, now: &View) -> bool {
         Action::Cordon(node) => wish(node).is_some_and(|wish| !wish.is_empty()),
         Action::Uncordon(node) => wish(node) == Some(""),
         Action::Drain(node) => now.pods.iter().all(|pod| pod.node != *node),
+        Action::Rack(rack, RackVerb::Uncordon) => {
+            now.nodes.iter().all(|(node, wish)| rack_of(node) != *rack || wish.is_empty())
+        }
+        Action::Rack(rack, _) => now.pods.iter().all(|pod| rack_of(&pod.node) != *rack),
         Action::Forget(node) => wish(node).is_none(),
         Action::Setting { word, is_set, .. } => now.listing.contains(word) == *is_set,
         Action::Start(None)

@@ -223,3 +223,40 @@ fn the_latest_source_has_what_was_backed_up_unless_the_operator_has_chosen_other
         assert_eq!(word(vault.check(&restore(VolumeVerb::RestoreLatest), &other)), verdict);
     }
 }
+
+/// The project on racks, with the replicas of both apps on these nodes.
+fn on_racks(nodes: &[&str]) -> View {
+    let mut view = View::default();
+    for app in ["db", "web"] {
+        view.apps.insert(app.into(), App { desired: 3, is_at_rest: true, ..App::default() });
+        let pod = |(slot, node): (u32, &&str)| Pod { slot, node: (*node).into(), ..writer(1, app) };
+        view.pods.extend((0..).zip(nodes).map(pod));
+    }
+    view
+}
+
+#[test]
+fn maintenance_takes_one_replica_and_none_of_an_app_that_lacks_one() {
+    let [one, two, three] = [1, 2, 3].map(|count| on_racks(&["n1", "n2", "n3"][..count]));
+    let drain = |fewest: &View| Turn {
+        fewest_replicas: View::count_replicas(&fewest.pods),
+        ..Turn::new(Action::Drain("n3".into()), End::Success)
+    };
+    assert!(racks::check_gate(&drain(&two), &three, &three).is_ok());
+    assert!(racks::check_gate(&drain(&one), &one, &one).is_ok());
+    for (fewest, before, now) in [(&one, &three, &three), (&one, &two, &two), (&two, &two, &one)] {
+        assert_eq!(word(racks::check_gate(&drain(fewest), before, now)), "6 over-budget");
+    }
+}
+
+#[test]
+fn pods_spread_again_in_a_whole_flock_and_volumes_stay_apart_always() {
+    assert!(racks::check_spread(&on_racks(&["n4", "n2", "n3"])).is_ok());
+    let mut view = on_racks(&["n1", "n4", "n2"]);
+    assert_eq!(word(racks::check_spread(&view)), "7 spread-stays-broken");
+    view.off.insert("n3".into());
+    assert!(racks::check_spread(&view).is_ok());
+    let volume = |node: &str| (node.to_owned(), Volume { node: node.into(), ..Volume::default() });
+    view.volumes = ["n1", "n4"].map(volume).into();
+    assert_eq!(word(racks::check_spread(&view)), "7 volumes-in-one-rack");
+}

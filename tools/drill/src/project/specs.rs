@@ -1,6 +1,7 @@
 //! The project as a directory with one TOML spec for each service.
 
 use super::{HOST, LOCAL, Project, Service};
+use crate::step::RACKS;
 
 impl Project {
     pub(super) fn specs(&self) -> Vec<(String, String)> {
@@ -12,7 +13,12 @@ impl Project {
         let mut variables = self.environment(service);
         let mut mounts =
             String::from("{ volume = 'witness', path = '/witness', read_only = true }");
-        let mut text = format!("app = 'shop/{name}'\n[update]\nwatch = '300ms'\n");
+        let mut text = format!("app = 'shop/{name}'\n");
+        if self.is_on_racks {
+            let spread = "{ by = 'rack', max_skew = 1, mode = 'hard' }";
+            text += &format!("replicas = {RACKS}\n[place]\nspread = [{spread}]\n");
+        }
+        text += "[update]\nwatch = '300ms'\n";
         if let Some(volume) = &service.volume {
             let kind = if volume == LOCAL { "local" } else { "named" };
             text += &format!("[[volume]]\nname = '{volume}'\nkind = '{kind}'\n");
