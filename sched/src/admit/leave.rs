@@ -309,6 +309,11 @@ impl Admit {
         let replicas = if leave.coordinator.is_none() { app.slots().end } else { spec.replicas };
         let all_stay = leave.answers.values().all(|it| it.as_ref().is_some_and(|s| !s.is_empty()));
         let (slot, answers) = (local_pod.record.slot, &leave.answers);
+        // A spread can put the successor of a moving pod beyond its node's cap. Without a budget,
+        // that move would never end. This node wants it itself, so a liar gains one slot at most.
+        let has_successor = (self.drain || local_pod.record.moving)
+            && answers.values().flatten().any(|slots| slots.contains(&slot));
+        let needed = needed.min(replicas.saturating_sub(has_successor.into()));
         if (all_stay || !self.gate.takes_turns(&spec, id))
             && enough(turn, key, app, &spec, (needed, replicas), slot, answers)
         {

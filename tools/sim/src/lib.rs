@@ -97,7 +97,7 @@ const fn racks(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 59] = [
+pub const REGRESSIONS: [Regression; 61] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -194,6 +194,9 @@ pub const REGRESSIONS: [Regression; 59] = [
     racks(21),
     racks(29),
     racks(43),
+    // A pod moved to a node whose capped promises could not release the old one.
+    racks(100288),
+    racks(100505),
 ];
 
 #[must_use]
