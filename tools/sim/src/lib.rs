@@ -97,7 +97,7 @@ const fn racks(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 61] = [
+pub const REGRESSIONS: [Regression; 62] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -197,6 +197,8 @@ pub const REGRESSIONS: [Regression; 61] = [
     // A pod moved to a node whose capped promises could not release the old one.
     racks(100288),
     racks(100505),
+    // Three voters that all wanted to reboot kept renewing their promises to each other.
+    racks(200324),
 ];
 
 #[must_use]

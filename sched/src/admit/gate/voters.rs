@@ -52,6 +52,10 @@ pub(super) fn obstacle(view: &View) -> Option<String> {
 
 impl Voters {
     pub(super) fn ask(&mut self, turn: &mut Turn<'_>) {
+        // It would refuse itself, but bind the others, and three voters could do so for ever.
+        if turn.now_us < self.promise.1 {
+            return;
+        }
         let view = &*turn.view;
         // Release 0.5 cannot answer.
         let answers = |node: &&String| {
