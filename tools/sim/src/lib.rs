@@ -97,7 +97,7 @@ const fn racks(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 62] = [
+pub const REGRESSIONS: [Regression; 63] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -199,6 +199,8 @@ pub const REGRESSIONS: [Regression; 62] = [
     racks(100505),
     // Three voters that all wanted to reboot kept renewing their promises to each other.
     racks(200324),
+    // An agent that had just started was cleared before it knew that it votes.
+    racks(200415),
 ];
 
 #[must_use]

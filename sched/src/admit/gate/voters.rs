@@ -26,8 +26,11 @@ pub(super) struct Voters {
 fn layouts(view: &View) -> impl Iterator<Item = (&Owner, &ReplicaReport)> {
     let own = view.nodes.get(&view.me).and_then(|node| node.record.as_ref());
     let volumes = view.volumes.records.iter().filter(|(_, record)| record.is_replicated());
-    let layouts = volumes
-        .filter_map(move |(owner, record)| Some((owner, own?.replicas.get(&record.replica_set)?)));
+    let layouts = volumes.filter_map(move |(owner, record)| {
+        // A new agent has not looked at its copies yet, but the other members name it.
+        let report = own.and_then(|own| own.replicas.get(&record.replica_set));
+        Some((owner, report.or_else(|| view.newest_report(owner))?))
+    });
     layouts.filter(|(_, it)| {
         !it.secondary.is_empty() && (it.has_copy_on(&view.me) || it.witness == view.me)
     })
