@@ -100,7 +100,9 @@ pub(super) async fn power(
 ) -> Result<(Extension<AuditAction>, Json<types::PowerOrder>), ApiError> {
     let order: types::PowerOrder = json_body(body).await?;
     let command = RequestPower { power: order.power.clone(), is_forced: order.force };
-    if let Some(refusal) = shared.core.command(command).await?? {
+    let refusal = shared.core.command(command).await??;
+    let order = types::PowerOrder { waits: refusal.is_none(), ..order };
+    if let Some(refusal) = refusal {
         await_refusal(refusal).await?;
     }
     Ok((Extension(AuditAction::on(&shared.name, &order.power)), Json(order)))

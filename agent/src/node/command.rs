@@ -217,7 +217,7 @@ commands! { n:
         n.volumes.check_move(&owner, &grants, &n.cluster, &n.pods)?;
         let ordered = n.volumes.order_move(&owner, to.as_deref(), &n.cluster, &n.pods)?;
         if is_forced {
-            n.volumes.force_move(&owner);
+            n.volumes.slots().force_move(&owner);
         }
         Ok(ordered)
     };
@@ -288,7 +288,7 @@ commands! { n:
     BeginMove { owner: Owner, to: String } -> Result<MoveTarget, Error>
         = n.volumes.begin_move(&owner, &to, &n.cluster, &n.pods, &mut n.out);
     MoveProgress { owner: Owner, progress: String } -> ()
-        = n.volumes.set_progress(&owner, &progress);
+        = n.volumes.slots().set_status(&owner, &progress);
     /// Asks the disruption gate whether the pods of a moving group may stop.
     PermitMove { owner: Owner } -> Result<Option<String>, Error>
         = n.volumes.permit_move(&owner, &mut n.cluster, &n.pods, &mut n.out);

@@ -278,7 +278,7 @@ impl LocalPods {
     /// Ends a pod's connection draining if it has no inbound connections. Without cgroups its
     /// processes cannot be found, and it counts as idle.
     pub(super) fn check_idle(&mut self, claim: String, out: &mut Outbox) {
-        if self.awaits_dependents(&claim, out) {
+        if shutdown::awaits_dependents(self, &claim, out) {
             return;
         }
         let pid = self.host.pod_cgroup(&claim).and_then(|cgroup| first_pid(&cgroup));

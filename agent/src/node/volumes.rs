@@ -119,7 +119,7 @@ impl Volumes {
         }
     }
 
-    fn slots(&mut self) -> Slots<'_> {
+    pub(super) fn slots(&mut self) -> Slots<'_> {
         Slots { name: &self.node, files: &mut self.files, moves: &mut self.moves }
     }
 

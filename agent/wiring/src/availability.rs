@@ -50,7 +50,7 @@ impl Wish {
 
 /// The cordon or drain, which outlives the agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Standing {
+struct Cordon {
     wish: Wish,
     /// By the wall clock; 0 for none.
     planned_until_ms: u64,
@@ -73,7 +73,7 @@ struct Reboot {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Availability {
     /// `None` until it is set or restored.
-    standing: Option<Standing>,
+    standing: Option<Cordon>,
     reboot: Option<Reboot>,
 }
 
@@ -90,8 +90,7 @@ impl Availability {
         }
         let planned_until_ms = if wish == Wish::Uncordon { 0 } else { until_ms };
         let is_vacated = wish == Wish::Drain && until_ms > 0 && self.standing().is_vacated;
-        self.standing =
-            Some(Standing { wish, planned_until_ms, is_forced, is_retiring, is_vacated });
+        self.standing = Some(Cordon { wish, planned_until_ms, is_forced, is_retiring, is_vacated });
         self.reboot = None;
     }
 
@@ -104,7 +103,7 @@ impl Availability {
         }
         let NodeRecord { planned_until_ms, is_retiring, is_vacated, .. } = *record;
         self.standing =
-            Some(Standing { wish, planned_until_ms, is_forced: false, is_retiring, is_vacated });
+            Some(Cordon { wish, planned_until_ms, is_forced: false, is_retiring, is_vacated });
         true
     }
 
@@ -118,7 +117,7 @@ impl Availability {
         *self != before
     }
 
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> Cordon {
         self.standing.unwrap_or_default()
     }
 
@@ -167,7 +166,7 @@ impl Availability {
 
     /// Fills in the node's record.
     pub fn describe(&self, record: &mut NodeRecord) {
-        let Standing { planned_until_ms, is_forced, is_retiring, .. } = self.standing();
+        let Cordon { planned_until_ms, is_forced, is_retiring, .. } = self.standing();
         record.availability = self.wish().name().to_owned();
         record.planned_until_ms = planned_until_ms;
         record.away_until_ms = planned_until_ms.max(self.reboot.map_or(0, |it| it.away_until_ms));

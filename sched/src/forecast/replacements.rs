@@ -19,7 +19,7 @@ pub(super) const NO_ROOM: &str = "the other racks have no room for them";
 const SPREAD_SLOTS_MAX: usize = 8;
 
 /// Why some of an app's pods get no node, by their index.
-type Unplaced = BTreeMap<usize, &'static str>;
+type Obstacles = BTreeMap<usize, &'static str>;
 
 /// The pods placed so far.
 #[derive(Debug, Default)]
@@ -40,9 +40,9 @@ impl Replacements {
         (key, spec): (&AppKey, &Spec),
         slots: &[u32],
         work: &mut usize,
-    ) -> Unplaced {
+    ) -> Obstacles {
         if slots.is_empty() {
-            return Unplaced::new();
+            return Obstacles::new();
         }
         let is_simple = view.live() > SMALL_FLOCK && is_independent(view, key, spec);
         if is_simple && !spec.place.unique_host && !spec.place.spread.iter().any(|it| it.hard) {
@@ -62,7 +62,7 @@ impl Replacements {
         }
         // Each replica with a replicated volume of its own has other nodes to choose from.
         let batch = if spec.has_data_per_slot() { 1 } else { slots.len() };
-        let mut unplaced = Unplaced::new();
+        let mut unplaced = Obstacles::new();
         for slots in slots[next..].chunks(batch) {
             *work += view.nodes.len() * (2 + slots.len() / 8);
             let (slot, avoid, moves) = (slots[0], &|_: &str| false, false);

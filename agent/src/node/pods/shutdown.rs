@@ -35,42 +35,16 @@ impl LocalPod {
 }
 
 impl LocalPods {
-    /// What each pod asks for, by claim.
-    fn wanted_stops(&self, cluster: &Cluster) -> BTreeMap<String, LastStop> {
-        let spec_of =
-            |pod: &LocalPod| cluster.sched.spec_of(&pod.record().namespace, &pod.record().app);
-        let stops = self.iter().map(|(claim, pod)| {
-            let own = pod.record();
-            let dependents = self.iter().filter(|(_, other)| {
-                other.record().namespace == own.namespace
-                    && spec_of(other).is_some_and(|spec| spec.before.contains(&own.app))
-            });
-            // The pod may run an older version than the spec. Earlier releases recorded nothing.
-            let grace_ms = match pod.checkpoint.grace_ms {
-                0 => spec_of(pod).map_or(DEFAULT_GRACE_MS, |spec| spec.grace_ms()),
-                own_ms => own_ms,
-            };
-            let stop = LastStop {
-                dependents: dependents.map(|(claim, _)| claim.clone()).collect(),
-                drain_ms: self.drain_ms(claim, cluster),
-                grace_ms,
-                cut_short: Vec::new(),
-            };
-            (claim.clone(), stop)
-        });
-        stops.collect()
-    }
-
     /// The longest that [`Self::stop_all`] can take if no pod is cut short.
     pub(in crate::node) fn shutdown_ms(&self, cluster: &Cluster) -> u64 {
-        longest_chain_ms(&self.wanted_stops(cluster)) + TEARDOWN_MS
+        longest_chain_ms(&wanted_stops(self, cluster)) + TEARDOWN_MS
     }
 
     /// Stops all pods within `left_ms`. If that is too short, a pod first loses its wait for others
     /// and its drain, and only then a part of its grace period.
     pub(in crate::node) fn stop_all(&mut self, left_ms: u64, cluster: &Cluster, out: &mut Outbox) {
         out.event("machine", Event::PodsStopping { pods: self.count() });
-        for (claim, mut stop) in self.wanted_stops(cluster) {
+        for (claim, mut stop) in wanted_stops(self, cluster) {
             let Some(pod) = self.pods.get_mut(&claim) else { continue };
             let is_late = pod.is_stopping && pod.has_shim() && stop.grace_ms > left_ms;
             let spare_ms = left_ms.saturating_sub(stop.grace_ms + SLACK_MS);
@@ -90,36 +64,62 @@ impl LocalPods {
                 self.stop(claim, grace_ms, (spare_ms, 0), out);
                 continue;
             }
-            self.drain_and_stop(&claim, out);
+            drain_and_stop(self, &claim, out);
             if is_late {
                 // Its shim may be counting down the whole grace period.
                 self.stop_shim(claim, left_ms, out);
             }
         }
     }
+}
 
-    /// Whether a pod still had to wait for its dependents. Its drain begins once they have gone.
-    pub(super) fn awaits_dependents(&mut self, claim: &str, out: &mut Outbox) -> bool {
-        let stop = self.get(claim).and_then(|pod| pod.last_stop.as_ref());
-        let Some(stop) = stop.filter(|stop| !stop.dependents.is_empty()) else { return false };
-        if !stop.dependents.iter().any(|other| self.get(other).is_some_and(LocalPod::has_shim)) {
-            self.drain_and_stop(claim, out);
-        }
-        true
+/// Whether a pod still had to wait for its dependents. Its drain begins once they have gone.
+pub(super) fn awaits_dependents(pods: &mut LocalPods, claim: &str, out: &mut Outbox) -> bool {
+    let stop = pods.get(claim).and_then(|pod| pod.last_stop.as_ref());
+    let Some(stop) = stop.filter(|stop| !stop.dependents.is_empty()) else { return false };
+    if !stop.dependents.iter().any(|other| pods.get(other).is_some_and(LocalPod::has_shim)) {
+        drain_and_stop(pods, claim, out);
     }
+    true
+}
 
-    fn drain_and_stop(&mut self, claim: &str, out: &mut Outbox) {
-        let Some(pod) = self.pods.get_mut(claim) else { return };
-        let Some(stop) = &mut pod.last_stop else { return };
-        stop.dependents.clear();
-        let (grace_ms, drain_ms) = (stop.grace_ms, stop.drain_ms);
-        if drain_ms > 0 {
-            // The scheduler has not stopped it, so it would still get new connections.
-            let ip = pod.checkpoint.addr.ip4.to_string();
-            out.observe(claim, PodObservation::Running { ip, ready: false });
-        }
-        self.stop(claim.to_owned(), grace_ms, (drain_ms, 0), out);
+fn drain_and_stop(pods: &mut LocalPods, claim: &str, out: &mut Outbox) {
+    let Some(pod) = pods.pods.get_mut(claim) else { return };
+    let Some(stop) = &mut pod.last_stop else { return };
+    stop.dependents.clear();
+    let (grace_ms, drain_ms) = (stop.grace_ms, stop.drain_ms);
+    if drain_ms > 0 {
+        // The scheduler has not stopped it, so it would still get new connections.
+        let ip = pod.checkpoint.addr.ip4.to_string();
+        out.observe(claim, PodObservation::Running { ip, ready: false });
     }
+    pods.stop(claim.to_owned(), grace_ms, (drain_ms, 0), out);
+}
+
+/// What each pod asks for, by claim.
+fn wanted_stops(pods: &LocalPods, cluster: &Cluster) -> BTreeMap<String, LastStop> {
+    let spec_of =
+        |pod: &LocalPod| cluster.sched.spec_of(&pod.record().namespace, &pod.record().app);
+    let stops = pods.iter().map(|(claim, pod)| {
+        let own = pod.record();
+        let dependents = pods.iter().filter(|(_, other)| {
+            other.record().namespace == own.namespace
+                && spec_of(other).is_some_and(|spec| spec.before.contains(&own.app))
+        });
+        // The pod may run an older version than the spec. Earlier releases recorded nothing.
+        let grace_ms = match pod.checkpoint.grace_ms {
+            0 => spec_of(pod).map_or(DEFAULT_GRACE_MS, |spec| spec.grace_ms()),
+            own_ms => own_ms,
+        };
+        let stop = LastStop {
+            dependents: dependents.map(|(claim, _)| claim.clone()).collect(),
+            drain_ms: pods.drain_ms(claim, cluster),
+            grace_ms,
+            cut_short: Vec::new(),
+        };
+        (claim.clone(), stop)
+    });
+    stops.collect()
 }
 
 /// The time until the last pod has stopped, if each takes all that it may.

@@ -87,14 +87,6 @@ impl Volumes {
         Ok(MoveTarget { plan, api })
     }
 
-    pub(in crate::node) fn set_progress(&mut self, owner: &Owner, progress: &str) {
-        self.slots().set_status(owner, progress);
-    }
-
-    pub(in crate::node) fn force_move(&mut self, owner: &Owner) {
-        self.slots().force_move(owner);
-    }
-
     /// Asks the disruption gate for the pods of a group. Returns why they may not stop yet.
     pub(in crate::node) fn permit_move(
         &mut self,

@@ -148,7 +148,10 @@ pub(in crate::cmd) async fn power(
         vec![answer]
     } else {
         power::off_all(context, &nodes, terms).await?;
-        vec![client::types::PowerOrder { power: "off".into(), force: args.force }; nodes.len()]
+        vec![
+            client::types::PowerOrder { power: "off".into(), force: args.force, waits: false };
+            nodes.len()
+        ]
     };
     if !args.wait {
         let action = if power == Power::Reboot { "reboot" } else { "power off" };

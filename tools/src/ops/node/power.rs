@@ -52,8 +52,14 @@ async fn order(
 ) -> Result<(PowerOrder, Node)> {
     let before = get(context, name).await?;
     let power = if power == Power::Reboot { "reboot" } else { "off" };
-    let order = PowerOrder { power: power.into(), force };
-    Ok((call(context, name, Method::POST, &routes::power(), &order).await?, before))
+    let order = PowerOrder { power: power.into(), force, waits: false };
+    let answer: PowerOrder = call(context, name, Method::POST, &routes::power(), &order).await?;
+    if answer.waits {
+        bail!(
+            "node {name} can no longer be spared, because something failed just now; repeat the command"
+        );
+    }
+    Ok((answer, before))
 }
 
 /// Waits until a node has carried out its order.

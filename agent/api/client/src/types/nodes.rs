@@ -175,6 +175,9 @@ pub struct PowerOrder {
     /// Disruption budgets are ignored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// In the response: the node is not cleared, and the order waits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits: bool,
 }
 
 /// The tail of the agent's log, or of the kernel's, which includes PID 1's messages.
