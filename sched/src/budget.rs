@@ -84,7 +84,10 @@ pub(crate) fn obstacle(
     let missing = slots.clone().find(|slot| !staying.contains(slot) && !going.contains(slot));
     let Some(slot) = missing.filter(|_| slots.len() - going.len() >= needed) else {
         let (count, verb) = (going.len(), if going.len() == 1 { "runs" } else { "run" });
-        return Some(format!("{head}, and {count} {verb} on node {node}"));
+        return Some(match needed == slots.len() {
+            true => format!("{head}, so its disruption budget lets none stop"),
+            false => format!("{head}, and {count} {verb} on node {node}"),
+        });
     };
     let pod = view.claims_of(key).find(|claim| claim.record.slot == slot);
     let home = || view.local_homes(app.wanted()?, slot)?.first().map(|node| (*node).to_owned());

@@ -89,7 +89,8 @@ pub(super) async fn wish(
     body: Body,
 ) -> Result<(Extension<AuditAction>, Json<types::Availability>), ApiError> {
     let wanted: types::Availability = json_body(body).await?;
-    shared.core.command(SetAvailability { wanted: wanted.clone() }).await??;
+    let shutting_down = shared.core.command(SetAvailability { wanted: wanted.clone() }).await??;
+    let wanted = types::Availability { shutting_down, ..wanted };
     let verb = if wanted.wish.is_empty() { "uncordon" } else { &wanted.wish };
     Ok((Extension(AuditAction::on(&shared.name, verb)), Json(wanted)))
 }

@@ -163,8 +163,8 @@ commands! { n:
         = n.images.relay(&digest, &n.cluster);
 
     /// Cordons, drains or uncordons the node.
-    SetAvailability { wanted: client::types::Availability } -> Result<(), Error>
-        = n.machine.set_availability(&wanted, &n.cluster, &mut n.out).map(|()| n.pump());
+    SetAvailability { wanted: client::types::Availability } -> Result<bool, Error>
+        = n.machine.set_availability(&wanted, &n.cluster, &mut n.out).inspect(|_| n.pump());
     /// Powers off, reboots or halts the machine, once the disruption gate has cleared it.
     RequestPower { power: String, is_forced: bool } -> Result<Option<InitError>, Error> = {
         n.machine.order_power(&power, is_forced, &n.cluster, &mut n.out)?;

@@ -74,9 +74,13 @@ pub(crate) fn node(cluster: &Cluster, name: &str, grants: &Grants) -> Option<Nod
         wish: record.availability.clone(),
         away_until_ms: u64::from(record.is_away(cluster.clock.wall_ms())) * record.away_until_ms,
         has_gate: record.has_gate,
-        cleared: record.is_cleared,
+        cleared: record.is_cleared && member.state.is_live(),
         // It may name an app of any namespace.
-        waits_for: if grants.reads(None) { record.waits_for.clone() } else { String::new() },
+        waits_for: if grants.reads(None) && member.state.is_live() {
+            record.waits_for.clone()
+        } else {
+            String::new()
+        },
         boot: record.boot,
         label_from: BTreeMap::clone(&record.label_from),
         uuid: record.uuid.clone(),

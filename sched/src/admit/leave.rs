@@ -30,8 +30,11 @@ pub(super) const PROMISE_US: u64 = 3_000_000;
 /// The requester decides within this time or asks again. The gap to [`PROMISE_US`] covers clock
 /// drift.
 pub(super) const DECIDE_US: u64 = 2_000_000;
-/// The retry interval for unanswered requests.
+/// The first retry interval for unanswered requests. It then doubles.
 const ASK_AGAIN_MS: u64 = 100;
+/// Rounds of one node at a time; further pods queue. A busy node that asked for all its pods would
+/// read each answer too late, and ask again for ever.
+const ROUNDS_MAX: usize = 8;
 /// A duplicate that appears this long after our pod, on a node that was present throughout, cannot
 /// be as old as it claims.
 const LATE_US: u64 = 60_000_000;
@@ -50,7 +53,9 @@ pub(super) struct Leave {
     coordinator: Option<String>,
     /// Identifies the round; answers to others are ignored.
     round: u64,
-    /// When this round began; 0 while the pod has itself promised to stay.
+    /// When the pod began to wait.
+    since_us: u64,
+    /// When this round began; 0 while the pod queues, or has itself promised to stay.
     asked_us: u64,
     /// When to ask again.
     pub(super) ask_at: u64,
@@ -110,8 +115,9 @@ impl Admit {
         coordinator: Option<String>,
     ) {
         let Some(pod) = self.local_pods.get_mut(id).filter(|it| it.leave.is_none()) else { return };
-        let answers = BTreeMap::new();
-        pod.leave = Some(Leave { coordinator, round: 0, asked_us: 0, ask_at: 0, answers });
+        let (answers, since_us) = (BTreeMap::new(), turn.now_us);
+        pod.leave =
+            Some(Leave { coordinator, since_us, round: 0, asked_us: 0, ask_at: 0, answers });
         self.request_promises(turn, key, app, id);
     }
 
@@ -178,7 +184,8 @@ impl Admit {
         if turn.now_us > leave.asked_us + DECIDE_US {
             return self.stays(turn, id);
         }
-        leave.ask_at = turn.after(ASK_AGAIN_MS);
+        let again_at = turn.after(ASK_AGAIN_MS.max((turn.now_us - leave.asked_us) / 1000));
+        leave.ask_at = again_at.min(leave.asked_us + DECIDE_US + 1);
         let silent = leave.answers.iter().filter(|(_, a)| a.is_none()).map(|(n, _)| n.clone());
         let (silent, round): (Vec<String>, u64) = (silent.collect(), leave.round);
         for node in silent {
@@ -196,10 +203,12 @@ impl Admit {
             // The drain ended or the update was rolled back meanwhile.
             return self.stays(turn, id);
         }
+        let leaves = self.local_pods.values().filter_map(|pod| pod.leave.as_ref());
+        let is_full = leaves.filter(|leave| leave.asked_us != 0).count() >= ROUNDS_MAX;
         let Some(local_pod) = self.local_pods.get_mut(id) else { return };
         let (slot, promised) = (local_pod.record.slot, local_pod.promised(turn.now_us));
         let Some(leave) = &mut local_pod.leave else { return };
-        if let Some(until) = promised {
+        if let Some(until) = promised.or(is_full.then_some(turn.now_us + DECIDE_US)) {
             (leave.asked_us, leave.ask_at) = (0, until);
             return;
         }
@@ -341,8 +350,15 @@ impl Admit {
         }
     }
 
-    /// Releases the promises made to this pod.
-    fn release(&self, turn: &mut Turn<'_>, id: &str) {
+    /// Releases the promises made to this pod, and has the next one in the queue begin its round.
+    fn release(&mut self, turn: &mut Turn<'_>, id: &str) {
+        let now_us = turn.now_us;
+        let free = self.local_pods.values_mut().filter(|pod| pod.promised(now_us).is_none());
+        let leaves = free.filter_map(|pod| pod.leave.as_mut().filter(|_| pod.record.id != id));
+        let queue = leaves.filter(|leave| leave.asked_us == 0 && leave.ask_at > now_us);
+        if let Some(next) = queue.min_by_key(|leave| leave.since_us) {
+            next.ask_at = now_us;
+        }
         let leave = self.local_pods.get(id).and_then(|m| m.leave.as_ref());
         for node in leave.into_iter().flat_map(|l| l.answers.keys()) {
             turn.send(node, Message::Left { claim: id.to_owned() });

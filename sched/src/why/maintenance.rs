@@ -21,7 +21,7 @@ impl Sched {
     /// Why an app cannot spare a pod of a drained node.
     pub(super) fn drain_wait(&self, key: &AppKey, app: &App, pod: &ClaimRecord) -> Option<String> {
         let obstacle = budget::obstacle(&self.view, key, app, &pod.node, &|it| it.id == pod.id)?;
-        Some(format!("wait: {obstacle}; {FORCE}"))
+        Some(format!("{obstacle}; {FORCE}"))
     }
 
     /// The state of a pod that can leave its drained node only with its volumes.
@@ -33,14 +33,14 @@ impl Sched {
         let no_target = || self.new_home_from(&node, group.get(..1).and(Some(&group))?, None).err();
         let (state, fix) = match record {
             Some(it) if !it.waits_for.is_empty() => {
-                (format!("{state}, blocks the drain"), format!("wait: {}; {FORCE}", it.waits_for))
+                (format!("{state}, blocks the drain"), format!("{}; {FORCE}", it.waits_for))
             }
             Some(it) if it.is_cleared => {
                 (format!("{state}, stops for maintenance"), "wait for its node's return".to_owned())
             }
             _ => match (self.move_obstacle(&node, &group), no_target()) {
                 (Some(obstacle), _) => {
-                    (format!("{state}, blocks the drain"), format!("wait: {obstacle}; {FORCE}"))
+                    (format!("{state}, blocks the drain"), format!("{obstacle}; {FORCE}"))
                 }
                 (None, Some(error)) => (
                     format!("{state}, blocks the drain"),
@@ -66,7 +66,7 @@ impl Sched {
         (0..spec.replicas).find_map(|slot| self.absent_home(spec, slot))
     }
 
-    fn absent_home(&self, spec: &Spec, slot: u32) -> Option<&str> {
+    pub(super) fn absent_home(&self, spec: &Spec, slot: u32) -> Option<&str> {
         let home = self.view.homes(spec, slot)?.pop_first()?;
         let node = self.view.nodes.get(home)?;
         let record = node.record.as_ref().filter(|record| record.is_away(self.view.wall_ms))?;
@@ -87,7 +87,12 @@ impl Sched {
                 "its volumes are on {home}, which is drained for maintenance; `quelea node \
                  uncordon {home}` starts it again"
             ),
-            false => format!("its volumes are on {home}, which is away as planned; switch it on"),
+            false => away_text(home),
         })
     }
+}
+
+/// The advice for a replica whose volumes are on a node that is off as planned.
+pub(super) fn away_text(home: &str) -> String {
+    format!("its volumes are on {home}, which is away as planned; switch it on")
 }

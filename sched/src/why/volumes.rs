@@ -54,9 +54,10 @@ impl Sched {
             let owner = Owner::replica(&spec.namespace, &spec.app, slot);
             let Some(home) = homes.into_iter().find(|home| lives(home)) else {
                 let chosen = spec.files.get(&slot).map(|chosen| (chosen.epoch, &*chosen.node));
-                let fix = match self.losses_of(&owner).first() {
-                    Some(loss) => loss.to_string(),
-                    None => self.wait_for_files(&owner, chosen.unwrap_or_default()),
+                let fix = match (self.losses_of(&owner).first(), self.absent_home(spec, slot)) {
+                    (Some(loss), _) => loss.to_string(),
+                    (None, Some(home)) => super::maintenance::away_text(home),
+                    (None, None) => self.wait_for_files(&owner, chosen.unwrap_or_default()),
                 };
                 return lost(owner, fix);
             };

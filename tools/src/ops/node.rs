@@ -114,7 +114,14 @@ pub async fn set_availability(
         });
         bail!("these nodes are not changed; repeat the command:{}", String::from_iter(errors));
     }
-    answers.into_iter().collect()
+    let answers = answers.into_iter().collect::<Result<Vec<_>>>()?;
+    for (node, _) in nodes.iter().zip(&answers).filter(|(_, answer)| answer.shutting_down) {
+        context.reporter().warn(&format!(
+            "node {} is already shutting down; the change applies once it is back",
+            node.name
+        ));
+    }
+    Ok(answers)
 }
 
 /// Takes a node out of maintenance mode by restarting its agent.

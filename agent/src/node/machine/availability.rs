@@ -33,13 +33,14 @@ impl Machine {
         }
     }
 
-    /// Cordons or drains this node; an empty wish uncordons it.
+    /// Cordons or drains this node; an empty wish uncordons it. Returns whether it is shutting down
+    /// all the same.
     pub(crate) fn set_availability(
         &mut self,
         wanted: &client::types::Availability,
         cluster: &Cluster,
         out: &mut Outbox,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let invalid = || Error::InvalidAvailability { text: wanted.wish.clone() };
         let request = Request {
             wish: Wish::by_name(&wanted.wish).ok_or_else(invalid)?,
@@ -48,11 +49,15 @@ impl Machine {
             is_forced: wanted.force,
             is_retiring: wanted.retire,
         };
-        // Whoever has shut the node down has planned its absence.
-        if request.wish != Wish::Reboot || !self.shutdown.moves_away() {
+        if !self.shutdown.moves_away() {
             self.change_availability(request, cluster, out);
+        } else if request.wish != Wish::Reboot {
+            // It is for the next agent. Whoever has shut the node down has planned its absence.
+            let reboot = reboot_request(true, cluster);
+            self.change_availability(request, cluster, out);
+            self.availability.set(cluster.clock.now_us(), cluster.clock.wall_ms(), reboot);
         }
-        Ok(())
+        Ok(self.shutdown.moves_away())
     }
 
     fn change_availability(&mut self, request: Request, cluster: &Cluster, out: &mut Outbox) {
@@ -105,11 +110,7 @@ impl Machine {
             return Err(Error::ShuttingDown { node: cluster.name().into() });
         }
         self.require_init(cluster)?;
-        let until_ms = cluster.sched.record_of(cluster.name()).map_or(0, |own| own.away_until_ms);
-        let away_ms = until_ms.saturating_sub(cluster.clock.wall_ms());
-        let (wish, lease_ms) = (Wish::Reboot, Some(POWER_WAIT_MS));
-        let request = Request { wish, away_ms, lease_ms, is_forced, is_retiring: false };
-        self.change_availability(request, cluster, out);
+        self.change_availability(reboot_request(is_forced, cluster), cluster, out);
         self.due_power = Some(power);
         Ok(())
     }
@@ -125,4 +126,12 @@ impl Machine {
         let power = self.due_power.take_if(|_| is_cleared && !self.shutdown.moves_away())?;
         self.request(&ToInit::Power(power), power, cluster, out).ok()
     }
+}
+
+/// The request behind an order for power. It keeps the absence that is planned now.
+fn reboot_request(is_forced: bool, cluster: &Cluster) -> Request {
+    let until_ms = cluster.sched.record_of(cluster.name()).map_or(0, |own| own.away_until_ms);
+    let away_ms = until_ms.saturating_sub(cluster.clock.wall_ms());
+    let (wish, lease_ms) = (Wish::Reboot, Some(POWER_WAIT_MS));
+    Request { wish, away_ms, lease_ms, is_forced, is_retiring: false }
 }

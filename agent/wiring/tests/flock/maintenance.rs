@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use sched::msg::Message;
 use sched::{Departure, Input, NodeRecord, Owner, Permit, Spec};
 
 use crate::harness::{Flock, MS, S, app};
@@ -188,4 +189,20 @@ fn two_replicas_of_a_node_get_their_permits_to_move_in_turn() {
     assert_eq!(ask(&mut flock, &owners[..1]), [true]);
     assert_eq!(ask(&mut flock, &owners), [true, false]);
     assert_eq!(ask(&mut flock, &owners[1..]), [true], "a permit that is not renewed ends");
+}
+
+#[test]
+fn a_node_whose_answers_are_late_does_not_ask_ever_more() {
+    let mut flock = Flock::new(2, 2);
+    (0..30).for_each(|n| flock.submit(&database(&format!("db{n}"), "replicas = 2"), false));
+    flock.run(10 * S);
+    flock.cut.insert(("n1".into(), "n0".into()));
+    depart(&mut flock, "n0", REBOOT);
+    flock.run(10 * S);
+    let is_promise = |bytes: &&Vec<u8>| matches!(Message::decode(bytes), Ok(Message::Stay { .. }));
+    let promises = flock.lost.iter().filter(is_promise).count();
+    assert!((8..300).contains(&promises), "{promises} in 10 s");
+    flock.cut.clear();
+    flock.run(5 * S);
+    assert_eq!(cleared(&flock), ["n0"]);
 }

@@ -64,7 +64,8 @@ pub async fn complete(
     context.prepare_failover().await;
     let answers = begin(context, nodes, request).await?;
     let (start, timeout) = (Instant::now(), Duration::from_secs(timeout_s));
-    let drain = Drain { nodes, serving, is_planned: request.away_s.is_some(), start, timeout };
+    let plan = request.away_s.map(Duration::from_secs);
+    let drain = Drain { nodes, serving, plan, start, timeout };
     loop {
         let watcher = context.after_failover();
         match Box::pin(drain.follow(&watcher)).await {
@@ -79,7 +80,8 @@ struct Drain<'a> {
     nodes: &'a [Node],
     /// The pods that were ready on them.
     serving: Vec<Pod>,
-    is_planned: bool,
+    /// The planned absence.
+    plan: Option<Duration>,
     start: Instant,
     timeout: Duration,
 }
@@ -97,6 +99,12 @@ impl Drain<'_> {
                 }
                 let patience = self.timeout.saturating_sub(self.start.elapsed()).min(READY_WITHIN);
                 return await_replacements(context, &self.serving, patience).await;
+            }
+            if self.plan.is_some_and(|plan| self.start.elapsed() > plan) {
+                return Err(undecided(format!(
+                    "the planned absence of {} is over before the drain, which now moves volumes too; repeat the command with a longer --for, or cancel it with `quelea node uncordon`",
+                    names(self.nodes)
+                )));
             }
             waits.iter().for_each(|(node, wait)| reporter.report(context, node, wait));
             if !left.is_empty() && (late || last_why.is_none() && self.start.elapsed() > WHY_AFTER)
@@ -129,7 +137,7 @@ impl Drain<'_> {
     /// The nodes of a planned drain that are not cleared, each with what it waits for.
     async fn waits(&self, context: &Context) -> Result<Vec<(&str, String)>> {
         let mut waits = Vec::new();
-        for Node { name, .. } in self.nodes.iter().filter(|_| self.is_planned) {
+        for Node { name, .. } in self.nodes.iter().filter(|_| self.plan.is_some()) {
             let wait = gate::wait_of(&context.reach(name).await?, name).await;
             waits.extend(wait.map(|wait| (name.as_str(), wait)));
         }
@@ -138,7 +146,7 @@ impl Drain<'_> {
 
     async fn have_volumes_left(&self, context: &Context, late: bool) -> Result<bool> {
         let mut notes = Vec::new();
-        for node in self.nodes.iter().filter(|_| !self.is_planned) {
+        for node in self.nodes.iter().filter(|_| self.plan.is_none()) {
             match volumes_that_stay(context, &node.name, late).await? {
                 Some(more) => notes.extend(more),
                 None => return Ok(false),
@@ -221,7 +229,7 @@ async fn await_replacements(context: &Context, moved: &[Pod], patience: Duration
     }
 }
 
-/// A note on each named volume that cannot leave a drained node; `None` while others are moving.
+/// A note on each volume that cannot leave a drained node; `None` while named ones are moving.
 /// Those without a pod hold nothing else up.
 async fn volumes_that_stay(
     context: &Context,
@@ -241,7 +249,13 @@ async fn volumes_that_stay(
     let notes = left.into_iter().map(|(volume, fault)| {
         format!("volume {volume} stays on {node}: {}", fault.unwrap_or_default())
     });
-    Ok(Some(notes.collect()))
+    let local = volumes::transfer::replicas_on(context, node).await.into_iter().map(|replica| {
+        format!(
+            "warning: the volumes of {replica} are still on {node}, because they move only while \
+             their app wants that replica; see `quelea volume ls`"
+        )
+    });
+    Ok(Some(notes.chain(local).collect()))
 }
 
 /// Returns the pods on these nodes that a drain must move or stop: all except daemons.

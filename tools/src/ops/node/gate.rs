@@ -148,7 +148,7 @@ impl Gate {
             away_s: self.terms.away_s.or(self.default_away_s).filter(|_| lease_s > 0),
             lease_s: Some(lease_s),
             force: self.terms.force,
-            retire: false,
+            ..Availability::default()
         };
         join_all(leases.iter().map(|lease| lease.put(&wish))).await.into_iter().collect()
     }

@@ -211,6 +211,15 @@ pub async fn left_on(context: &Context, node: &str) -> Result<Vec<(Owner, Option
     Ok(owners.iter().map(|owner| (owner.clone(), fault(owner))).collect())
 }
 
+/// The replicas whose current local volumes are on a node. One that does not answer names none.
+pub async fn replicas_on(context: &Context, node: &str) -> Vec<Owner> {
+    let Ok(endpoint) = context.reach(node).await else { return Vec::new() };
+    let volumes = on_node(&endpoint).await.unwrap_or_default();
+    let current = volumes.iter().filter(|volume| volume.live && volume.kept.is_none());
+    let owners = BTreeSet::from_iter(current.map(owner).filter(|it| !it.is_named()));
+    owners.into_iter().collect()
+}
+
 /// Returns the app or replica in which a command writes a dump to a target's volume. `app` is the
 /// operator's choice among several.
 pub async fn dump_runner(context: &Context, target: &Target, app: Option<&str>) -> Result<String> {

@@ -165,6 +165,9 @@ pub struct Availability {
     /// With `drain`: the node will be removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retire: bool,
+    /// In the response: the node has begun a shutdown, which no wish stops.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shutting_down: bool,
 }
 
 /// How to stop a machine. A node that is not cleared yet waits for that for five minutes.
