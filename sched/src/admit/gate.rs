@@ -120,6 +120,12 @@ impl Gate {
         record.is_vacated = self.is_vacated;
     }
 
+    /// A pod has changed. One that has become ready may be needed, which takes a permit back.
+    pub(crate) fn check_again(&mut self, now_us: u64) {
+        let granted = self.requests.values_mut().filter(|it| it.stage == Stage::Granted);
+        granted.for_each(|request| request.check_at = now_us);
+    }
+
     /// Notes that enough other replicas have promised to outlast a pod.
     pub(super) fn spare(&mut self, pod: &ClaimRecord) {
         for (ticket, request) in &mut self.requests {

@@ -229,6 +229,7 @@ impl Sched {
             let key = AppKey::of(&local_pod.record);
             self.daemons_dirty |= local_pod.record.daemon;
             let body = crate::msg::brief(&local_pod.shown());
+            self.admit.gate.check_again(now_us);
             self.review_affinity(now_us);
             self.watch_spreads(now_us, Some(&key));
             self.settle_later(now_us, &key);

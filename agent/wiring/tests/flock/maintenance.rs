@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use sched::msg::Message;
-use sched::{Departure, Input, NodeRecord, Owner, Permit, Spec};
+use sched::{Departure, Input, NodeRecord, Owner, Permit, PodObservation, Spec};
 
 use crate::harness::{Flock, MS, S, app};
 
@@ -205,4 +205,18 @@ fn a_node_whose_answers_are_late_does_not_ask_ever_more() {
     flock.cut.clear();
     flock.run(5 * S);
     assert_eq!(cleared(&flock), ["n0"]);
+}
+
+#[test]
+fn a_replica_that_becomes_ready_and_is_needed_takes_the_clearance_back_at_once() {
+    let mut flock = with_database(3, "replicas = 3");
+    flock.kill("n2");
+    flock.run(5 * S);
+    let claim = flock.nodes["n1"].pods.keys().next().unwrap().clone();
+    let running = |ready| PodObservation::Running { ip: "100.64.0.9".into(), ready };
+    flock.step("n1", Input::Pod { claim: &claim, observed: running(false) });
+    depart(&mut flock, "n1", REBOOT);
+    assert_eq!(cleared(&flock), ["n1"]);
+    flock.step("n1", Input::Pod { claim: &claim, observed: running(true) });
+    assert!(cleared(&flock).is_empty());
 }
