@@ -92,10 +92,11 @@ impl Swim {
         }
     }
 
-    /// A probe has been answered, which disproves a death report. A member that is reached only
-    /// through helpers never hears of that report, and would stay suspect for good.
+    /// A probe has been answered, which disproves a death report or an overdue suspicion. A member
+    /// that is reached only through helpers may never hear of them, and stay suspect for good.
     pub(super) fn dismiss_death_report(&mut self, nid: Nid, ctx: &mut Ctx<'_>) {
-        let is_report = |it: &Suspicion| it.accusers.len() == 0;
+        let is_overdue = |it: &Suspicion| ctx.now_us > it.since_us + 2 * it.max_us;
+        let is_report = |it: &Suspicion| it.accusers.len() == 0 || is_overdue(it);
         if self.table.get(nid).and_then(|e| e.suspicion.as_deref()).is_some_and(is_report)
             && let Some(update) = self.verdict(nid, Status::Alive)
         {
