@@ -161,7 +161,12 @@ impl World {
         if self.now < renew_us || command.verb == Verb::Drain {
             return Some(job.phase);
         }
-        nodes.iter().for_each(|node| self.request(*node, command.request()));
+        for &node in nodes {
+            if command.is_forced {
+                self.note_force(node, self.now + LEASE_MS * 1000);
+            }
+            self.request(node, command.request());
+        }
         Some(Phase::Waiting { deadline_us, renew_us: self.now + RENEW_US })
     }
 
