@@ -214,8 +214,14 @@ fn member_that_acks_local_probes_is_never_declared_dead() {
         }
         one.now_us = end_us;
     };
+    let suspicion = one.swim.table.get(nid).and_then(|e| e.suspicion.as_deref());
+    let max_us = suspicion.expect("three accusers make it suspect").max_us;
+    pass(&mut one, 2 * max_us, true);
+    assert_eq!(state(&one), Some(State::Suspect), "twice the longest suspicion has passed");
     pass(&mut one, 30_000 * MS, true);
-    assert_eq!(state(&one), Some(State::Suspect), "three accusers and half a minute");
+    assert_eq!(state(&one), Some(State::Alive), "an answer ends the overdue suspicion");
+    one.act(|swim, ctx| swim.apply(&accused, ctx));
+    pass(&mut one, max_us, true);
     pass(&mut one, 2_000 * MS, false);
     assert_eq!(state(&one), Some(State::Dead), "now it is silent to us as well");
 }
