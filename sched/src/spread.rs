@@ -98,19 +98,20 @@ impl Sched {
             let takes_all = self.record_of(&step.from).is_some_and(|node| node.auto_rebalance);
             self.automatic_repair(&key, takes_all).is_some()
         };
-        let flag = if spec.has_data_per_slot() { " --volumes" } else { "" };
+        let command = match spec.has_data_per_slot() {
+            true => "`quelea flock rebalance --volumes`",
+            false => "`quelea flock rebalance`",
+        };
         let advice = match repair {
             None if !is_hard => return None,
             None if spec.runs_once() => "restart the app, whose pods do not move".to_owned(),
-            None => format!(
-                "once all replicas are ready and another {by} has room, run `quelea flock \
-                 rebalance{flag}`"
-            ),
-            Some(step) if is_automatic(&step) => format!(
-                "replicas move by themselves once the flock is calm; `quelea flock \
-                 rebalance{flag}` moves them now"
-            ),
-            Some(_) => format!("`quelea flock rebalance{flag}` repairs that"),
+            None => format!("once all replicas are ready and another {by} has room, run {command}"),
+            Some(step) if is_automatic(&step) => {
+                format!(
+                    "replicas move by themselves once the flock is calm; {command} moves them now"
+                )
+            }
+            Some(_) => format!("{command} repairs that"),
         };
         let summary = format!(
             "the {mode} spread of {key} is broken: {by} {domain} has {pods} replicas, and another \

@@ -63,8 +63,8 @@ fn an_older_reader_passes_over_an_extension() {
 fn the_node_record_reads_the_extension_of_a_later_build() {
     let record = NodeRecord { boot: 7, ..NodeRecord::default() };
     let with = |extension: &[u8]| NodeRecord::decode(&[&record.encode(), extension].concat());
-    assert_eq!(with(&[89, 3, 95, 1, 1]), Ok(record.clone()));
-    assert!(matches!(with(&[89, 2, 95, 1]), Err(Error::Truncated { .. })));
+    assert_eq!(with(&[89, 4, 0xff, 0x7f, 1, 1]), Ok(record.clone()));
+    assert!(matches!(with(&[89, 3, 0xff, 0x7f, 1]), Err(Error::Truncated { .. })));
 }
 
 #[test]
