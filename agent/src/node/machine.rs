@@ -140,6 +140,7 @@ impl Machine {
         let image = words.find_map(|word| word.strip_prefix(setup::upgrade::IMAGE_WORD));
         let service = if link.is_none() { Service::from_env() } else { None };
         let boot = Boot::read(&file.run);
+        let (cpu_milli, memory_bytes) = host::allocatable(&file.state);
         // The monitor completes this; until then a trial must not look confirmed.
         let report = BootReport {
             build: file_path.parent().map(boot_facts::build).unwrap_or_default(),
@@ -161,8 +162,8 @@ impl Machine {
                 kernel: host::kernel(),
                 image: image.unwrap_or_default().to_owned(),
                 booted_ms: host::booted_ms(),
-                cpu_milli: host::cpu_milli(),
-                memory_bytes: host::memory_bytes(),
+                cpu_milli,
+                memory_bytes,
             },
             boot,
             report,

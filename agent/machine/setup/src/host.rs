@@ -1,11 +1,19 @@
 //! Facts about this machine and process: CPUs, memory, kernel version and clocks.
 
+use std::path::Path;
 use std::time::Instant;
 
 pub use gossip::wall_ms;
 
-/// Memory reserved for the kernel and the agent: 256 MiB or a sixteenth, whichever is less.
-const RESERVE_BYTES_MAX: u64 = 256 << 20;
+/// Memory reserved for the kernel and the agent: this or a sixteenth, whichever is less.
+const BASE_RESERVE_BYTES: u64 = 256 << 20;
+/// A large machine reserves its memory divided by this: page tables, connection tables and socket
+/// buffers grow with it.
+const MEMORY_RESERVE_DIVISOR: u64 = 64;
+/// One in this many CPUs is reserved for the agent and the pods' traffic.
+const CPU_RESERVE_DIVISOR: u64 = 16;
+/// Marks a state directory whose node has had the large reserve from its first start.
+const SCALED_RESERVE_NAME: &str = "scaled-reserve";
 /// The default limit of pods on a node; its IPv4 prefix holds 253.
 pub const PODS_MAX: u32 = 250;
 
@@ -38,11 +46,42 @@ pub fn cpu_milli() -> u64 {
     u64::try_from(cpus).unwrap_or(1).saturating_mul(1000)
 }
 
-/// Bytes of memory for pods: the total less the reserve.
-pub fn memory_bytes() -> u64 {
+/// The machine's memory in bytes; 0 if unknown.
+pub fn total_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = field_kib(&text, "MemTotal:").unwrap_or(0) << 10;
-    total - RESERVE_BYTES_MAX.min(total / 16)
+    field_kib(&text, "MemTotal:").unwrap_or(0) << 10
+}
+
+/// Bytes of memory for the pods of a new node: the total less the reserve.
+pub fn memory_bytes() -> u64 {
+    less_reserve(0, total_bytes(), true).1
+}
+
+/// Millicores and bytes of memory for the pods of the node with this state directory. Call it
+/// before the gossip log is opened.
+///
+/// A node that release 0.5 has run keeps the base reserve. Its pods may fill it, and would not all
+/// be admitted again after an update or a reboot.
+pub fn allocatable(state: &Path) -> (u64, u64) {
+    less_reserve(cpu_milli(), total_bytes(), has_scaled_reserve(state))
+}
+
+fn has_scaled_reserve(state: &Path) -> bool {
+    let marker = state.join(SCALED_RESERVE_NAME);
+    if !state.join("gossip").exists() {
+        // Without the marker the capacity only grows, which refuses no pod.
+        let _ = std::fs::create_dir_all(state).and_then(|()| std::fs::write(&marker, ""));
+    }
+    marker.exists()
+}
+
+fn less_reserve(cpu_milli: u64, total_bytes: u64, is_scaled: bool) -> (u64, u64) {
+    let base_bytes = BASE_RESERVE_BYTES.min(total_bytes / 16);
+    if !is_scaled {
+        return (cpu_milli, total_bytes - base_bytes);
+    }
+    let cpus = cpu_milli / 1000 / CPU_RESERVE_DIVISOR;
+    (cpu_milli - cpus * 1000, total_bytes - base_bytes.max(total_bytes / MEMORY_RESERVE_DIVISOR))
 }
 
 /// The oldest tested kernel. overlayfs on idmapped layers needs 5.19.
@@ -157,6 +196,33 @@ mod tests {
         assert!(memory_bytes() > 64 << 20);
         assert!(rss_bytes() > 100 << 10 && own_bytes() < rss_bytes());
         assert_eq!(field_kib("VmRSS:\t  123 kB\n", "VmRSS:"), Some(123));
+    }
+
+    #[test]
+    fn the_reserve_grows_only_on_large_machines() {
+        let reserve = |cpus: u64, mib: u64, is_scaled| {
+            let (cpu_milli, bytes) = less_reserve(cpus * 1000, mib << 20, is_scaled);
+            (cpus - cpu_milli / 1000, mib - (bytes >> 20))
+        };
+        assert_eq!(reserve(2, 128, true), (0, 8));
+        assert_eq!(reserve(15, 16 << 10, true), (0, 256));
+        assert_eq!(reserve(16, 64 << 10, true), (1, 1 << 10));
+        assert_eq!(reserve(64, 1 << 20, true), (4, 16 << 10));
+        assert_eq!(reserve(64, 1 << 20, false), (0, 256));
+    }
+
+    #[test]
+    fn an_upgraded_node_keeps_its_reserve_and_so_does_a_new_one() {
+        let dir = scratch::temp_dir("reserve");
+        let (new, upgraded) = (dir.join("new"), dir.join("upgraded"));
+        assert!(has_scaled_reserve(&new));
+        for state in [&new, &upgraded] {
+            std::fs::create_dir_all(state.join("gossip")).unwrap();
+        }
+        for _restart in 0..2 {
+            assert!(has_scaled_reserve(&new) && !has_scaled_reserve(&upgraded));
+        }
+        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
