@@ -14,7 +14,7 @@ use crossbeam_channel::{Receiver, bounded};
 use events::Condition;
 use fetch::pull::Puller;
 use fetch::registry::Settings;
-use fetch::{Fetcher, ORDERS_MAX, Shortage};
+use fetch::{Fetcher, ORDERS_MAX, Shortage, Slots};
 use identity::{Credentials, tls};
 use imagefs::{LayerBackend, Mounts, Store};
 use initd::init::link::{self, AgentEnd, ToAgent, ToInit};
@@ -253,7 +253,8 @@ fn start(
     // `localhost` differs on each node, so it goes through the proxy too.
     let settings =
         Settings { proxy: config.registry.proxy(), proxy_loopback: true, ..Settings::default() };
-    let puller = Puller::new(store.clone(), settings, opener.clone());
+    let slots = Slots::of_machine(setup::host::cpu_milli() / 1000, setup::host::total_bytes());
+    let puller = Puller::new(store.clone(), settings, opener.clone(), slots);
     let mut layering = String::new();
     if !idle {
         crate::pools::resume(&config.state, &config.name);
@@ -318,9 +319,13 @@ fn start(
             (0..MOVERS).try_for_each(|_| start_mover(mover.clone(), moves.clone()))?;
         }
         spawn("worker", waker.clone(), jobs, done_sender, move |job| worker.run(job))?;
-        spawn("fetch", waker.clone(), orders, fetched_sender, move |order| {
-            Some(fetcher.run(&order))
-        })?;
+        let waker = waker.clone();
+        // This fails only while the agent exits.
+        let report =
+            Arc::new(move |result| drop(fetched_sender.send(result).map(|()| waker.wake())));
+        let thread = std::thread::Builder::new().name("fetch".into()).stack_size(STACK_BYTES);
+        let serve = move || fetcher.serve(orders.into_iter(), slots, report);
+        thread.spawn(serve).context("cannot start the fetch thread")?;
     }
     for (fd, token) in
         [(Some(signals.as_raw_fd()), SIGNALS), (machine.link().map(AsRawFd::as_raw_fd), INIT)]

@@ -250,7 +250,12 @@ impl Rig {
             core: Core::new(call_sender, waker),
             store: store.clone(),
             state: config.state.clone(),
-            puller: Puller::new(store, fetch::registry::Settings::default(), opener.clone()),
+            puller: Puller::new(
+                store,
+                fetch::registry::Settings::default(),
+                opener.clone(),
+                fetch::Slots::of_machine(2, 0),
+            ),
             uploads: Arc::default(),
             relays: Arc::default(),
             machine: Arc::default(),

@@ -1,6 +1,7 @@
 //! Images from a registry: logins, mirrors, one pull per blob, and `image registry serve`.
 
 mod admission;
+mod concurrency;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -10,6 +11,10 @@ use std::sync::{Arc, Mutex};
 use compact::BTreeMap;
 
 use crate::support::Flock;
+
+/// While a layout has this file, the second half of its larger blobs comes byte by byte.
+const SLOW_NAME: &str = "slow";
+const SLOW_BYTES_MIN: usize = 1 << 20;
 
 /// The read half of a registry (OCI distribution spec), over an OCI layout; on this machine's
 /// loopback, without TLS.
@@ -80,7 +85,17 @@ fn answer(
         imagefs::Digest::of(&body)
     );
     stream.write_all(head.as_bytes()).ok()?;
-    if head_only { Some(()) } else { stream.write_all(&body).ok() }
+    if head_only {
+        return Some(());
+    }
+    let (first, rest) = body.split_at(body.len() / 2);
+    stream.write_all(first).ok()?;
+    let mut rest = rest.iter();
+    while body.len() > SLOW_BYTES_MIN && layout.join(SLOW_NAME).exists() {
+        stream.write_all(&[*rest.next()?]).ok()?;
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+    stream.write_all(rest.as_slice()).ok()
 }
 
 fn blob(layout: &std::path::Path, digest: &str) -> Option<Vec<u8>> {

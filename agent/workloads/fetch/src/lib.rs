@@ -6,6 +6,7 @@
 
 pub mod chain;
 mod error;
+mod pool;
 pub mod pull;
 mod refusals;
 pub mod registry;
@@ -14,7 +15,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use client::paths;
@@ -24,11 +25,13 @@ use compact::Sort as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::{Method, Response, StatusCode};
-use imagefs::{BlobRef, ImageRecord, Store};
+use imagefs::{BlobRef, Digest, ImageRecord, Store};
 use rustls::ClientConfig;
 
 pub use crate::error::FetchError;
 use crate::error::PeerError;
+use crate::pool::Pool;
+pub use crate::pool::Slots;
 use crate::pull::{Failure, Progress, Puller, rank};
 use crate::registry::known::RegistryAccess;
 
@@ -44,7 +47,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const PULLERS_MAX: usize = 4;
 const PARALLEL_BLOBS_MAX: usize = 3;
 
-/// Capacity of the queue of fetch orders.
+/// Capacity of the channel of fetch orders. As many again wait for a slot.
 pub const ORDERS_MAX: usize = 128;
 
 /// A request to fetch one image.
@@ -92,6 +95,19 @@ pub struct Fetcher {
     /// This node's API address, at which peers can stream the layers that it is receiving.
     own: SocketAddr,
     check_space: SpaceCheck,
+    /// The blobs that are being fetched.
+    locked: Mutex<Vec<Digest>>,
+    unlocked: Condvar,
+}
+
+/// Makes the fetches of other images wait for a blob that they share, so that it is sent once.
+struct BlobLock<'a>(&'a Fetcher, Digest);
+
+impl Drop for BlobLock<'_> {
+    fn drop(&mut self) {
+        self.0.locked.lock().unwrap_or_else(PoisonError::into_inner).retain(|it| *it != self.1);
+        self.0.unlocked.notify_all();
+    }
 }
 
 impl Fetcher {
@@ -103,11 +119,48 @@ impl Fetcher {
         own: SocketAddr,
         check_space: SpaceCheck,
     ) -> Self {
-        Self { store, tls, puller, own, check_space }
+        let (locked, unlocked) = Default::default();
+        Self { store, tls, puller, own, check_space, locked, unlocked }
+    }
+
+    /// Fetches images concurrently until the orders end, and reports each result.
+    pub fn serve(
+        self,
+        orders: impl Iterator<Item = Order>,
+        slots: Slots,
+        report: Arc<dyn Fn(FetchResult) + Send + Sync>,
+    ) {
+        let (store, check_space) = (self.store.clone(), self.check_space);
+        // Images that each fit alone could use the disk's reserve together.
+        let fits = move |bytes| check_space(store.root(), bytes).is_none();
+        let (fetcher, pool) = (Arc::new(self), Pool::new("fetch", slots, Box::new(fits)));
+        for order in orders {
+            let (store, digest) = (&fetcher.store, order.record.manifest_digest);
+            let bytes = store.stored_bytes(order.record.room_for(&store.missing(&order.record)));
+            let (fetcher, report) = (fetcher.clone(), report.clone());
+            let work = move |started| match started {
+                Ok(()) => report(fetcher.run(&order)),
+                Err(kind) => {
+                    let (digest, result) =
+                        (digest.to_string(), Err(thread_failed(&order.record, kind)));
+                    report(FetchResult { digest, received_bytes: 0, lacks_bytes: 0, result });
+                }
+            };
+            pool.submit(digest, bytes, Arc::new(work));
+            pool.wait_for_room(ORDERS_MAX);
+        }
+    }
+
+    /// Waits while another fetch has the blob locked. `None` if it is in the store by then.
+    fn lock_if_missing(&self, blob: &BlobRef) -> Option<BlobLock<'_>> {
+        let locked = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
+        let locked = self.unlocked.wait_while(locked, |locked| locked.contains(&blob.digest));
+        locked.unwrap_or_else(PoisonError::into_inner).push(blob.digest);
+        Some(BlobLock(self, blob.digest)).filter(|_| !self.store.has(blob))
     }
 
     /// Fetches one image. Returns once it is complete and linked, or all sources have failed.
-    pub fn run(&self, order: &Order) -> FetchResult {
+    fn run(&self, order: &Order) -> FetchResult {
         let digest = order.record.manifest_digest.to_string();
         let missing = self.store.missing(&order.record);
         // A complete image needs no more space.
@@ -167,6 +220,7 @@ impl Fetcher {
     ) -> Result<(), PeerError> {
         let endpoint = self.endpoint(node, addr);
         for blob in blobs {
+            let Some(_lock) = self.lock_if_missing(blob) else { continue };
             let path = paths::blob(blob);
             let mut response = endpoint.send(Method::GET, &self.next(&path), empty()).await?;
             if response.status() == StatusCode::ACCEPTED {
@@ -251,6 +305,7 @@ impl Fetcher {
             loop {
                 let next = todo.lock().unwrap_or_else(PoisonError::into_inner).next();
                 let Some(blob) = next else { return Ok(()) };
+                let Some(_lock) = self.lock_if_missing(&blob) else { continue };
                 let through = runtime.block_on(self.pull(order, blob, received))?;
                 let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
                 if !done.contains(&through) {
@@ -272,6 +327,7 @@ impl Fetcher {
         through.stable_sort();
         match failed {
             Some(error) => Err(error),
+            None if through.is_empty() => Ok(order.record.origin.clone()),
             None => Ok(format!("{} via node {}", order.record.origin, through.join(", "))),
         }
     }

@@ -11,8 +11,8 @@
 //! refused request is not repeated before its backoff ends (`refusals`), unless the registry's
 //! settings change. Only blobs of images that an operator signed are pulled.
 
-use std::collections::VecDeque;
 use std::fmt;
+use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -21,17 +21,15 @@ use compact::{BTreeMap, Sort as _};
 use imagefs::{BlobKind, BlobRef, Digest, ImageRecord, Remote, Store};
 use tokio::sync::watch;
 
+use crate::PARALLEL_BLOBS_MAX;
+use crate::pool::{Pool, Slots};
 use crate::refusals::{Refusals, Versions};
 use crate::registry::known::RegistryAccess;
 use crate::registry::{Blob, Client, Fault, Settings};
 
-/// Concurrent pulls on one node; more are queued.
-const PULLS_MAX: usize = 3;
 /// Above this, finished pulls are forgotten: their blob is in the store, or their refusal is
 /// cached.
 const TRACKED_PULLS_MAX: usize = 512;
-/// Decoders and TLS need a deep stack.
-const STACK_BYTES: usize = 2 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -81,8 +79,6 @@ struct Job {
 
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<Job>,
-    workers: usize,
     pulls: BTreeMap<Digest, watch::Receiver<Progress>>,
     refusals: Refusals,
     /// The most recent client, reused for its tokens.
@@ -105,6 +101,7 @@ pub struct Puller {
     settings: Mutex<Settings>,
     opener: Arc<Opener>,
     state: Mutex<State>,
+    pool: Arc<Pool>,
 }
 
 impl fmt::Debug for Puller {
@@ -114,10 +111,26 @@ impl fmt::Debug for Puller {
 }
 
 impl Puller {
-    /// `opener` decrypts logins with the node's key.
+    /// `opener` decrypts logins with the node's key. `images` are the node's slots for images.
     #[must_use]
-    pub fn new(store: Arc<Store>, settings: Settings, opener: Arc<Opener>) -> Arc<Self> {
-        Arc::new(Self { store, settings: Mutex::new(settings), opener, state: Mutex::default() })
+    pub fn new(
+        store: Arc<Store>,
+        settings: Settings,
+        opener: Arc<Opener>,
+        images: Slots,
+    ) -> Arc<Self> {
+        let slots = Slots {
+            regular: images.regular * PARALLEL_BLOBS_MAX,
+            express: images.express * PARALLEL_BLOBS_MAX,
+        };
+        let pool = Pool::new("pull", slots, Box::new(|_| true));
+        Arc::new(Self {
+            store,
+            settings: Mutex::new(settings),
+            opener,
+            state: Mutex::default(),
+            pool,
+        })
     }
 
     /// Changes the proxy of later pulls.
@@ -172,47 +185,30 @@ impl Puller {
             state.pulls.retain(|_, receiver| matches!(*receiver.borrow(), Progress::Coming(_)));
         }
         state.pulls.insert(blob.digest, receiver.clone());
-        let known = known.clone();
-        state.waiting.push_back(Job { record: record.clone(), blob, known, progress });
-        if state.workers < PULLS_MAX {
-            let puller = self.clone();
-            let thread = std::thread::Builder::new().name("pull".into()).stack_size(STACK_BYTES);
-            match thread.spawn(move || puller.work()) {
-                Ok(_) => state.workers += 1,
-                Err(error) if state.workers == 0 => {
-                    let message = format!("cannot start a thread for the image pull: {error}");
-                    if let Some(job) = state.waiting.pop_back() {
-                        job.progress.send_replace(Progress::Failed(Failure::Here(message)));
-                    }
-                }
-                Err(_) => {}
-            }
-        }
+        drop(state);
+        let job = Job { record: record.clone(), blob, known: known.clone(), progress };
+        let puller = self.clone();
+        let work = move |started| puller.work(&job, started);
+        self.pool.submit(blob.digest, record.packed_bytes(&blob), Arc::new(work));
         receiver
     }
 
-    /// Runs queued jobs until there are none.
-    fn work(&self) {
-        loop {
-            let job = {
-                let mut state = self.lock();
-                let Some(job) = state.waiting.pop_front() else {
-                    state.workers -= 1;
-                    return;
-                };
-                job
-            };
-            let result = self.pull(&job, &self.cached(&job.known));
-            let progress = match result {
-                Ok(()) => {
-                    let (origin, digest) = (&job.record.origin, &job.blob.digest);
-                    self.lock().refusals.remove(origin, digest, Instant::now());
-                    Progress::Here
-                }
-                Err(failure) => Progress::Failed(failure),
-            };
-            job.progress.send_replace(progress);
-        }
+    fn work(&self, job: &Job, started: Result<(), ErrorKind>) {
+        let result = match started {
+            Ok(()) => self.pull(job, &self.cached(&job.known)),
+            Err(kind) => {
+                Err(Failure::Here(format!("cannot start a thread for the image pull: {kind}")))
+            }
+        };
+        let progress = match result {
+            Ok(()) => {
+                let (origin, digest) = (&job.record.origin, &job.blob.digest);
+                self.lock().refusals.remove(origin, digest, Instant::now());
+                Progress::Here
+            }
+            Err(failure) => Progress::Failed(failure),
+        };
+        job.progress.send_replace(progress);
     }
 
     fn pull(&self, job: &Job, cached: &CachedClient) -> Result<(), Failure> {
