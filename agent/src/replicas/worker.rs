@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -110,6 +110,18 @@ fn addresses_of(cluster: &Cluster, FlockView { peers, nodes, .. }: &FlockView) -
     let of =
         |name: &str| Some((cluster.gossip().member(name)?.addr.ip(), cluster.api_of(name).ok()?));
     names.filter_map(|name| Some((name.to_owned(), of(name)?))).collect()
+}
+
+/// The speed of the interface that has this address. Virtual cards often report none.
+fn link_mbit(sys: &Path, own: IpAddr) -> Option<u64> {
+    let interface = nix::ifaddrs::getifaddrs().ok()?.find(|it| {
+        it.address.is_some_and(|address| match own {
+            IpAddr::V4(own) => address.as_sockaddr_in().is_some_and(|it| it.ip() == own),
+            IpAddr::V6(own) => address.as_sockaddr_in6().is_some_and(|it| it.ip() == own),
+        })
+    })?;
+    let speed = sys.join("class/net").join(interface.interface_name).join("speed");
+    fs::read_to_string(speed).ok()?.trim().parse().ok()
 }
 
 impl Worker<'_> {
@@ -248,7 +260,9 @@ impl Machine for Worker<'_> {
                 if layout.primary.member == *replica.me() && !layout.is_redundant() {
                     stack.discard_bad_blocks().unwrap_or_else(|error| self.warn(&error));
                 }
-                self.stack.attach(rand::random::<u64>().max(1), was_current)
+                let own = self.addresses.get(&replica.me().node);
+                let link_mbit = own.and_then(|own| link_mbit("/sys".as_ref(), own.0)).unwrap_or(0);
+                self.stack.attach(rand::random::<u64>().max(1), was_current, link_mbit)
             }
             Action::Down => self.take_down(replica),
             Action::Connect { discard } => {
@@ -340,5 +354,24 @@ impl Machine for Worker<'_> {
 
     fn warn(&self, error: &Error) {
         tracing::warn!(volume = %self.owner, %error, "a step of a replicated volume failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_link_speed_is_that_of_the_interface_with_the_address() {
+        let sys = scratch::temp_dir("link-speed");
+        fs::create_dir_all(sys.join("class/net/lo")).unwrap();
+        let speed = |text: &str, address: [u8; 4]| {
+            fs::write(sys.join("class/net/lo/speed"), text).unwrap();
+            link_mbit(&sys, address.into())
+        };
+        assert_eq!(speed("25000\n", [127, 0, 0, 1]), Some(25_000));
+        assert_eq!(speed("25000\n", [203, 0, 113, 9]), None);
+        assert_eq!(speed("-1\n", [127, 0, 0, 1]), None);
+        fs::remove_dir_all(sys).unwrap();
     }
 }

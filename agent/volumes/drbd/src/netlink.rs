@@ -158,6 +158,12 @@ fn buffer_pages() -> u32 {
     (info.totalram * u64::from(info.mem_unit) / 4096 / 32).clamp(2048, 65536) as u32
 }
 
+/// c-min-rate, the speed of a resynchronisation while pods use the disk: a tenth of the link, which
+/// several volumes may share with the pods' own traffic.
+fn busy_resync_kib_per_s(link_mbit: u64) -> u32 {
+    (link_mbit.saturating_mul(1_000_000) / 8 / 1024 / 10).clamp(64 << 10, 1 << 20) as u32
+}
+
 impl Minor {
     /// Returns DRBD's code, and the reply's attributes.
     fn send(self, command: u8, minor: u32, parts: &[Vec<u8>]) -> io::Result<(i32, Vec<u8>)> {
@@ -201,7 +207,13 @@ impl Minor {
     }
 
     /// Creates the device on these block devices.
-    pub(crate) fn attach(self, data: &Path, meta: &Path, is_synchronous: bool) -> io::Result<()> {
+    pub(crate) fn attach(
+        self,
+        data: &Path,
+        meta: &Path,
+        is_synchronous: bool,
+        link_mbit: u64,
+    ) -> io::Result<()> {
         self.call(NEW_RESOURCE, NO_MINOR, &[nested(CONTEXT, &[self.name()])])?;
         self.call(NEW_MINOR, self.number, &[nested(CONTEXT, &[number(1, 0), self.name()])])?;
         let path = |kind, path: &Path| text(kind, path.as_os_str().as_encoded_bytes());
@@ -215,13 +227,13 @@ impl Minor {
             number(7, 2),
             number(10, ACTIVE_EXTENTS),
             // A resynchronisation begins with 40 MiB/s, and then keeps as much in flight as takes
-            // 0.2 s, up to 4 GiB/s. While pods use the disk, it takes at most 64 MiB/s.
+            // 0.2 s, up to 4 GiB/s.
             number(8, 40 << 10),
             number(11, 5),
             number(12, 2),
             number(13, 0),
             number(14, 4 << 20),
-            number(15, 64 << 10),
+            number(15, busy_resync_kib_per_s(link_mbit)),
             // disk-flushes
             flag(17, !is_synchronous),
         ];
@@ -304,6 +316,13 @@ impl Minor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_busy_volume_resynchronises_with_a_tenth_of_a_fast_link() {
+        let links_mbit = [0, 1_000, 10_000, 25_000, 100_000, u64::MAX];
+        let mib_per_s = links_mbit.map(|mbit| busy_resync_kib_per_s(mbit) >> 10);
+        assert_eq!(mib_per_s, [64, 64, 119, 298, 1024, 1024]);
+    }
 
     #[test]
     fn a_frozen_primary_without_its_peer_is_decoded() {

@@ -254,11 +254,12 @@ impl Stack {
         run(self).map_err(Error::of("set up the encrypted device"))
     }
 
-    /// Hands the files to the kernel under the new id `attach`.
+    /// Hands the files to the kernel under the new id `attach`. `link_mbit` is the speed of the
+    /// link to the other copy, or 0 if that is unknown.
     ///
     /// # Errors
     /// The disk or the kernel fails. The copy may then show as one without a disk.
-    pub fn attach(&mut self, attach: u64, was_current: bool) -> Result<(), Error> {
+    pub fn attach(&mut self, attach: u64, was_current: bool, link_mbit: u64) -> Result<(), Error> {
         let files = self.files();
         let (data, meta) = (self.file("data", files), self.file("meta", files));
         let record = self.attach_file();
@@ -284,7 +285,7 @@ impl Stack {
                 &record,
                 format!("{attach} {files} {}", data.1.display()).as_bytes(),
             )?;
-            minor.attach(&data.1, &meta.1, is_synchronous)
+            minor.attach(&data.1, &meta.1, is_synchronous, link_mbit)
         })
     }
 
