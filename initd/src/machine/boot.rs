@@ -101,6 +101,7 @@ impl Boot {
                 let report = coldplug.run().and(&first);
                 let coldplug::Report { loaded, failed, took_ms } = report;
                 log!("coldplug: {loaded} modules in {took_ms} ms, {failed} failed");
+                super::sysctls::scale_to_memory();
                 // A disk that appears late needs its driver too.
                 self.plugd = Helper::plugd();
                 self.begin_disk();

@@ -48,6 +48,7 @@ mod smbios;
 mod sntp;
 mod state;
 mod sys;
+mod sysctls;
 mod uevent;
 mod watchdog;
 
