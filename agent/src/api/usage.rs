@@ -59,7 +59,7 @@ fn pod(known: PodUsage, dir: Option<&Path>) -> PodUsage {
     let used = cgroup::usage(dir);
     let stall = |p: Option<Pressure>| p.map(|p| p.some.avg10_permyriad);
     PodUsage {
-        cpu_us: used.cpu_us,
+        cpu_us: cgroup::pod_cpu_us(dir),
         memory_bytes: used.memory_bytes,
         pids: used.pids,
         pressure: Stall {

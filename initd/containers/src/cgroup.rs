@@ -5,6 +5,9 @@
 //!         │      shims/<pod>                          the shim, outside its pod's limits
 //! ```
 //!
+//! The shim's CPU time is added to its pod's by [`pod_cpu_us`], and `shim::pace` keeps the work on
+//! a container's output within that container's limit.
+//!
 //! A container's processes are in its own directory, which is the root of its cgroup namespace, so
 //! that a runtime which sizes itself by `/sys/fs/cgroup/memory.max` sees its limit.
 
@@ -21,10 +24,11 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 pub use limits::limit;
-pub(crate) use usage::oom_kills;
 pub use usage::{
-    Pressure, PressureTimes, Usage, cpu_and_memory, forks_refused, pressure, usage, working_set,
+    Pressure, PressureTimes, Usage, cpu_and_memory, forks_refused, pod_cpu_us, pressure, usage,
+    working_set,
 };
+pub(crate) use usage::{cpu_us, oom_kills};
 
 use crate::error::{Error, Result};
 use crate::pod::is_name;

@@ -110,21 +110,30 @@ pub fn working_set(dir: &Path) -> Option<u64> {
     Some(all.saturating_sub(keyed(&read("memory.stat")?, "inactive_file").unwrap_or(0)))
 }
 
-/// Only [`Usage::cpu_us`] and [`Usage::memory_bytes`], in three system calls each.
+/// Only [`pod_cpu_us`] and [`Usage::memory_bytes`], in three system calls for each file.
 #[must_use]
-pub fn cpu_and_memory(dir: &Path) -> (Option<u64>, Option<u64>) {
-    let first_number = |file: &str| {
-        let mut head = [0; 48];
-        let length = rustix::io::read(std::fs::File::open(dir.join(file)).ok()?, &mut head).ok()?;
-        str::from_utf8(&head[..length])
-            .ok()?
-            .lines()
-            .next()?
-            .trim_start_matches("usage_usec ")
-            .parse()
-            .ok()
-    };
-    (first_number("cpu.stat"), first_number("memory.current"))
+pub fn cpu_and_memory(pod: &Path) -> (Option<u64>, Option<u64>) {
+    (pod_cpu_us(pod), first_number(pod, "memory.current"))
+}
+
+/// The CPU time of the pod with this cgroup, and of its shim, which writes its logs and probes it.
+#[must_use]
+pub fn pod_cpu_us(pod: &Path) -> Option<u64> {
+    let shim = pod.parent()?.with_file_name("shims").join(pod.file_name()?);
+    // The shim's cgroup is removed first, and the total must not fall back without it.
+    Some(cpu_us(pod)? + cpu_us(&shim)?)
+}
+
+/// Only [`Usage::cpu_us`].
+pub(crate) fn cpu_us(dir: &Path) -> Option<u64> {
+    first_number(dir, "cpu.stat")
+}
+
+fn first_number(dir: &Path, file: &str) -> Option<u64> {
+    let mut head = [0; 48];
+    let length = rustix::io::read(std::fs::File::open(dir.join(file)).ok()?, &mut head).ok()?;
+    let line = str::from_utf8(&head[..length]).ok()?.lines().next()?;
+    line.trim_start_matches("usage_usec ").parse().ok()
 }
 
 /// Only [`Usage::pids_max_events`], for frequent polling.

@@ -9,6 +9,7 @@ use rustix::io::Errno;
 use super::checks::Checks;
 use super::core::Input;
 use super::hooks::HookQueue;
+use super::pace::Pacer;
 use super::setup::renew_cgroup;
 use super::shell::{Shell, wall_ns};
 use super::wire::{Exit, Remark, Reply};
@@ -39,6 +40,7 @@ pub(super) struct Container {
     pub(super) log: Option<Writer>,
     /// Read ends of its output and errors; the first is our end of its terminal, if it has one.
     pub(super) output: [Option<OwnedFd>; 2],
+    pub(super) pacer: Pacer,
     /// Write end of its input, if that is a pipe.
     pub(super) input: Option<OwnedFd>,
     pub(super) cgroup: Option<PathBuf>,

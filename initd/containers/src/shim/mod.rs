@@ -6,7 +6,7 @@
 //! - `zygote`: the process from which shims are forked.
 //! - `setup`: enters the pod's namespaces. `inherited`: resets limits and priorities.
 //! - `shell`: the event loop, with `join` (exec), `checks` and `listeners` (probes), `hooks`,
-//!   `streams` (output, attach, port forwarding) and `server` (clients).
+//!   `streams` (output, attach, port forwarding), `pace` (the output's CPU) and `server` (clients).
 
 mod checks;
 pub mod client;
@@ -19,6 +19,7 @@ mod inherited;
 mod join;
 mod listeners;
 mod message;
+mod pace;
 mod server;
 mod setup;
 mod shell;

@@ -67,6 +67,8 @@ pub(super) struct Shell {
     pub(super) dialing: Vec<PendingDial>,
     pub(super) conditions: Vec<Condition>,
     epoch: Instant,
+    /// The shim's CPU time when this round of the loop began, or when output was last charged.
+    cpu_mark_us: u64,
     stopped_at_us: Option<u64>,
     /// All containers have ended, but hooks are still running.
     pub(super) stop_deferred: bool,
@@ -137,6 +139,7 @@ impl Shell {
             dialing: Vec::new(),
             conditions,
             epoch: Instant::now(),
+            cpu_mark_us: 0,
             stopped_at_us: None,
             stop_deferred: false,
             terminated: false,
@@ -148,6 +151,23 @@ impl Shell {
         u64::try_from(self.epoch.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
+    /// The shim's CPU time since the last call.
+    fn take_cpu_us(&mut self) -> u64 {
+        let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+        let total_us = (time.tv_sec * 1_000_000 + time.tv_nsec / 1000).cast_unsigned();
+        total_us.saturating_sub(std::mem::replace(&mut self.cpu_mark_us, total_us))
+    }
+
+    /// Counts the work on a container's output against its CPU limit.
+    fn charge_output(&mut self, i: usize) {
+        let (now_us, cpu_us) = (self.now_us(), self.take_cpu_us());
+        let limit = self.spec.containers.get(i).and_then(|c| c.resources.cpu_max_milli);
+        if let Some((c, limit_milli)) = self.containers.get_mut(i).zip(limit) {
+            let container_us = || c.cgroup.as_deref().and_then(cgroup::cpu_us).unwrap_or(0);
+            c.pacer.charge(now_us, cpu_us, limit_milli, container_us);
+        }
+    }
+
     /// Runs until the pod has stopped and no client needs the shim any more.
     pub(super) fn run(mut self) {
         for condition in self.conditions.clone() {
@@ -155,6 +175,8 @@ impl Shell {
         }
         self.feed(Input::Start);
         while !self.quit {
+            // For short writes the wakeup costs more than the lines, so it is charged too.
+            self.take_cpu_us();
             let ready = self.wait();
             for (token, events) in ready {
                 self.handle(token, events);
@@ -276,13 +298,14 @@ impl Shell {
         let now = self.now_us();
         let linger = self.stopped_at_us.map(|at| at + LINGER_US);
         let dialing = self.dialing.iter().map(|d| d.until_us).min();
-        let deadlines = [self.supervisor.next_deadline(), linger, dialing];
+        let paused = self.containers.iter().map(|c| c.pacer.resume_at_us).filter(|at| *at > now);
+        let deadlines = [self.supervisor.next_deadline(), linger, dialing, paused.min()];
         let deadline = deadlines.into_iter().flatten().min();
         let timeout = deadline.map(|at| {
             let us = at.saturating_sub(now);
             Timespec { tv_sec: (us / 1_000_000) as i64, tv_nsec: (us % 1_000_000 * 1000) as _ }
         });
-        let (tokens, mut fds) = self.watched();
+        let (tokens, mut fds) = self.watched(now);
         match rustix::event::poll(&mut fds, timeout.as_ref()) {
             Ok(_) => {}
             Err(_) => return Vec::new(), // EINTR; nothing else is possible with these arguments
@@ -293,7 +316,7 @@ impl Shell {
 
     /// The descriptors to poll. Launch reports precede exits, so that a short-lived program is seen
     /// to have started.
-    fn watched(&self) -> (Vec<Token>, Vec<PollFd<'_>>) {
+    fn watched(&self, now_us: u64) -> (Vec<Token>, Vec<PollFd<'_>>) {
         let mut watched = PollSet::default();
         let mut add = |token, fd, events| watched.add(token, fd, events);
         add(Token::Terminate, self.resources.terminate.as_fd(), PollFlags::IN);
@@ -312,7 +335,7 @@ impl Shell {
                 add(Token::HookRunner(i), pidfd.as_fd(), PollFlags::IN);
             }
             for (fd, stream) in c.output.iter().zip([Stream::Stdout, Stream::Stderr]) {
-                if let Some(fd) = fd {
+                if let Some(fd) = fd.as_ref().filter(|_| c.pacer.resume_at_us <= now_us) {
                     add(Token::Output(i, stream), fd.as_fd(), PollFlags::IN);
                 }
             }
@@ -352,7 +375,10 @@ impl Shell {
             Token::Errors(i) => self.launch_reported(i),
             Token::Ended(i) => self.container_ended(i),
             Token::HookRunner(i) => self.hook_runner_ended(i),
-            Token::Output(i, stream) => self.output(i, stream, READS_MAX),
+            Token::Output(i, stream) => {
+                self.output(i, stream, READS_MAX);
+                self.charge_output(i);
+            }
             Token::JoinedErrors(k) => self.joined_reported(k),
             Token::JoinedEnded(k) => self.joined_ended(k),
             Token::Check(k) => self.check_ready(k),

@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use containers::cgroup::{Cgroups, Usage, usage};
+use containers::cgroup::{Cgroups, Usage, pod_cpu_us, usage};
 use containers::pod::{ContainerSpec, Device, HugePages, IoLimit, Kind, PodSpec, Resources};
 use containers::shim::{Condition, Event};
 use skip::KnownGap;
@@ -194,6 +194,28 @@ fn a_processor_is_given_in_parts_and_only_where_it_may_be_used() {
     let share = used as f64 / begun.elapsed().as_micros() as f64;
     println!("a fifth of a processor: {share:.3}");
     assert!(share < 0.3, "{share}");
+    finish(shim);
+}
+
+/// It needs no controller: every cgroup counts CPU time, and the full pipe holds the program back.
+#[test]
+fn the_cpu_for_logs_counts_against_the_limit_and_in_the_pods_usage() {
+    let Some(bed) = bed("logcpu", &[]) else { return };
+    let node = bed.node.as_ref().expect("cgroup");
+    let tenth = Resources { cpu_max_milli: Some(100), ..Resources::default() };
+    let mut shim = bed.spawn(&bed.pod(vec![limited(&bed, tenth, &["flood", "2000000000"])]));
+    shim.wait(LONG, |e| matches!(e, Event::Started { .. })).expect("start");
+    let shim_us = || usage(&node.shim("pod-1")).cpu_us.expect("the shim's time");
+    let pod_us = || pod_cpu_us(&node.pod("pod-1")).expect("the pod's time");
+    let (begun, pod_before, shim_before) = (std::time::Instant::now(), pod_us(), shim_us());
+    eventually("work on the log", || shim_us() > shim_before + 300_000);
+    let parts_us = shim_us() + usage_of(&bed, "main").cpu_us.expect("the container's time");
+    assert!(pod_us() >= parts_us, "the pod's usage includes its shim's");
+    let used = pod_us() - pod_before;
+    let share = used as f64 / begun.elapsed().as_micros() as f64;
+    println!("a tenth of a processor, with logs: {share:.3}");
+    assert!(share < 0.15, "{share}");
+    // The shim serves its clients while it leaves the pipe alone.
     finish(shim);
 }
 
