@@ -247,6 +247,12 @@ impl Gossip {
         self.swim.damped(self.swim.table.nid_of(name)).is_some()
     }
 
+    /// The least time in which a member that falls silent is declared dead: a probe fails, and the
+    /// suspicion is confirmed.
+    pub fn detection_min_us(&self) -> u64 {
+        self.timing.probe_us + self.timing.suspicion_min_us
+    }
+
     /// This node as a member.
     pub fn me(&self) -> &Member {
         self.swim.table.me()

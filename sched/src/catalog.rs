@@ -134,6 +134,13 @@ impl Spec {
         self.kind == crate::spec::Kind::Service && !self.is_bound_to_node()
     }
 
+    /// Whether a pod must not run twice, but is replaced on another node if its own seems lost. It
+    /// then needs fencing, in case only the agent hangs.
+    #[must_use]
+    pub fn needs_fencing(&self) -> bool {
+        !self.tolerates_duplicates() && !self.is_pinned()
+    }
+
     /// Whether a pod can be replaced on another node without losing files or work.
     pub(crate) fn is_movable(&self) -> bool {
         self.is_stateless_service() && !self.runs_once()

@@ -17,6 +17,7 @@ pub mod availability;
 pub mod floating;
 pub mod hosts;
 pub mod images;
+pub mod lease;
 pub mod ports;
 pub mod routes;
 pub mod shutdown;
