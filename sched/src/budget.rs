@@ -6,7 +6,7 @@ use compact::BTreeSet;
 use crate::api::{MemberState, Permit};
 use crate::app::App;
 use crate::place::{Placement, Tally, fits};
-use crate::record::ClaimRecord;
+use crate::record::{ClaimRecord, ClaimState};
 use crate::sched::Sched;
 use crate::spec::Spec;
 use crate::view::{AppKey, View};
@@ -67,7 +67,9 @@ pub(crate) fn obstacle(
     let (needed, slots) = (needed(view, app, node) as usize, app.slots());
     let (mut staying, mut going) = (BTreeSet::new(), BTreeSet::new());
     for pod in view.claims_of(key).map(|claim| claim.record) {
-        if !pod.ready || !slots.contains(&pod.slot) {
+        // A fence hides whether a pod is ready, so its stop counts as a disruption.
+        let is_fenced = pod.fenced && pod.state == ClaimState::Running;
+        if !(pod.ready || is_fenced && goes(&pod)) || !slots.contains(&pod.slot) {
             continue;
         }
         if goes(&pod) {

@@ -64,8 +64,15 @@ pub(super) struct Leave {
 }
 
 impl LocalPod {
+    /// Whether its app's budget protects it. A [fence](super::fence) hides a ready pod only for a
+    /// moment, which must not be a way around the budget.
     pub(super) fn serves(&self) -> bool {
-        self.record.ready && self.phase == Phase::Active
+        self.ready && self.phase == Phase::Active
+    }
+
+    /// A fenced pod promises nothing: it may turn out to have been replaced.
+    fn can_promise(&self) -> bool {
+        self.serves() && self.record.ready
     }
 
     fn promised(&self, now_us: u64) -> Option<u64> {
@@ -243,7 +250,7 @@ impl Admit {
         }
         let mut slots = Vec::new();
         for (id, local_pod) in &mut self.local_pods {
-            let stays = local_pod.serves() && !self.gate.has_spared(&local_pod.record);
+            let stays = local_pod.can_promise() && !self.gate.has_spared(&local_pod.record);
             if id == claim || !key.owns(&local_pod.record) || !stays {
                 continue;
             }

@@ -97,7 +97,7 @@ const fn racks(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 63] = [
+pub const REGRESSIONS: [Regression; 64] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -201,6 +201,8 @@ pub const REGRESSIONS: [Regression; 63] = [
     racks(200324),
     // An agent that had just started was cleared before it knew that it votes.
     racks(200415),
+    // An update stopped a ready pod without promises, because its node had just been fenced.
+    racks(401493),
 ];
 
 #[must_use]

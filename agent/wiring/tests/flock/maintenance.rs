@@ -75,6 +75,42 @@ fn a_death_before_the_shutdown_takes_the_clearance_back() {
 }
 
 #[test]
+fn a_fenced_node_is_not_cleared_while_a_replica_is_missing() {
+    for was_cleared in [false, true] {
+        let mut flock = with_database(3, "replicas = 3");
+        if was_cleared {
+            depart(&mut flock, "n1", REBOOT);
+            flock.run(S);
+        }
+        flock.kill("n2");
+        flock.step("n1", Input::Away);
+        depart(&mut flock, "n1", REBOOT);
+        for step in 0..50 {
+            flock.step("n1", Input::Away);
+            flock.run(100 * MS);
+            assert!(cleared(&flock).is_empty() || (was_cleared && step < 30), "{was_cleared}");
+        }
+    }
+}
+
+#[test]
+fn an_update_does_not_stop_a_fenced_pod_while_a_replica_is_missing() {
+    for fenced in ["n0", "n1"] {
+        let mut flock = with_database(3, "replicas = 3");
+        flock.kill("n2");
+        let mut next = (*database("db", "replicas = 3")).clone();
+        next.containers[0].image = "i:2".into();
+        flock.run(5 * S);
+        flock.submit(&Arc::new(next), false);
+        flock.run(5 * S);
+        let starts = flock.starts.len();
+        flock.step(fenced, Input::Away);
+        flock.run(10 * S);
+        assert_eq!((flock.starts.len(), flock.ready("db")), (starts, 2), "{fenced}");
+    }
+}
+
+#[test]
 fn of_operators_who_act_at_once_as_many_pass_as_the_budgets_allow() {
     for (nodes, budget) in [(3, 1), (5, 2)] {
         let mut flock = Flock::new(nodes, nodes);

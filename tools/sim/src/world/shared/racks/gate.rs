@@ -27,8 +27,6 @@ struct Replica {
 struct Machine {
     /// When its agent last ran; 0 after a voluntary shutdown.
     up_us: u64,
-    /// When it was last cut off.
-    cut_us: u64,
     /// The generation of the agent whose shutdown a command began, and the time.
     shutdown: Option<(u64, u64)>,
     /// Until when a request with `--force` may be in effect.
@@ -67,9 +65,6 @@ impl World {
         for (node, own) in machines.iter_mut().enumerate() {
             if self.machines[node].node.is_some() {
                 own.up_us = self.now;
-            }
-            if self.net.side[node] != 0 {
-                own.cut_us = self.now;
             }
         }
     }
@@ -110,10 +105,6 @@ impl World {
         let Some(since_us) = self.excused_from_us(node) else {
             return self.marks.hit("forced stop");
         };
-        // A node that was held dead fences its pods, which are then not ready for a moment.
-        if self.net.side[node] == 0 && self.shared.racks.gate.machines[node].cut_us >= since_us {
-            return;
-        }
         let Some(stopped) = self.shared.racks.gate.replicas.remove(claim) else { return };
         // A shutdown cannot be taken back for a pod that has become ready since it began.
         if stopped.ready_us > since_us + UNKNOWN_US {
