@@ -158,13 +158,13 @@ impl Node {
     /// Until when its pods are awaited, if its agent said that it leaves or may be cut off.
     pub(crate) fn stays_until_us(&self) -> Option<u64> {
         let record = self.record.as_ref()?;
-        let wait_ms = match self.state? {
-            MemberState::Left if record.stays => STAYS_MS,
+        match self.state? {
+            // Not from `died_us`: this node may have held it dead, or been off, when it left.
+            MemberState::Left if record.stays => Some(self.heard_us + STAYS_MS * 1000),
             // The trial, and spanning tree after its revert.
-            MemberState::Dead if record.tries_network => 2 * STAYS_MS,
-            _ => return None,
-        };
-        Some(self.died_us + wait_ms * 1000)
+            MemberState::Dead if record.tries_network => Some(self.died_us + 2 * STAYS_MS * 1000),
+            _ => None,
+        }
     }
 
     pub(crate) fn label(&self, key: &str) -> &str {

@@ -97,6 +97,25 @@ fn a_replacement_of_a_newer_version_is_kept_after_a_short_outage() {
 }
 
 #[test]
+fn pods_of_a_stopped_agent_are_awaited_for_a_minute_after_a_late_farewell() {
+    let mut f = Flock::new(3, 3);
+    f.submit(&app("web", "replicas = 3", "[partition]\nreplace_after = \"50s\""), false);
+    f.run(5 * S);
+    let record = sched::NodeRecord { stays: true, ..f.nodes["n1"].record.clone() };
+    f.step("n1", Input::SelfRecord(record));
+    f.run(S);
+    // The others hold it dead by mistake, and learn only later that it has just left.
+    f.pause("n1");
+    f.run(45 * S);
+    let starts = f.starts.len();
+    f.leave("n1");
+    f.run(55 * S);
+    assert_eq!(f.starts.len(), starts);
+    f.run(10 * S);
+    assert_eq!(f.starts.len(), starts + 1);
+}
+
+#[test]
 fn the_survivor_of_two_replaces_services_whatever_their_restart_policy() {
     for (top, more, is_replaced) in [
         ("", "restart = \"always\"", true),
