@@ -138,7 +138,7 @@ impl Spec {
     /// then needs fencing, in case only the agent hangs.
     #[must_use]
     pub fn needs_fencing(&self) -> bool {
-        !self.tolerates_duplicates() && !self.is_pinned()
+        self.kind != crate::spec::Kind::Daemon && !self.tolerates_duplicates() && !self.is_pinned()
     }
 
     /// Whether a pod can be replaced on another node without losing files or work.
@@ -166,6 +166,21 @@ mod tests {
 
     const APPS: [&str; 4] = ["x/a", "x/b", "y/a", "y/b"];
     const SELECTORS: [&str; 5] = ["a", "b", "y/a", "app != a", "namespace == x"];
+
+    #[test]
+    fn only_pods_that_are_replaced_and_must_not_run_twice_need_fencing() {
+        for (top, needs_fencing) in [
+            ("", false),
+            ("kind = 'daemon'", false),
+            ("place.unique = 'host'\nvolume = [{ name = 'v', kind = 'local' }]", false),
+            ("kind = 'job'", true),
+            ("place.unique = 'host'", true),
+            ("partition.duplicates = false", true),
+        ] {
+            let text = format!("app = 'a'\n{top}\n[[container]]\nname = 'c'\nimage = 'i'\n");
+            assert_eq!(Spec::parse(&text, "spec").unwrap().needs_fencing(), needs_fencing, "{top}");
+        }
+    }
 
     proptest! {
         #[test]
