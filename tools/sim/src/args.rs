@@ -33,6 +33,8 @@ pub(crate) const HELP: &str = "sim: whole flocks on virtual time
                   about addresses: all pairs that can must find a direct route
   --releases      flocks of --nodes (default 3..6) whose projects get releases from dying and racing clients, beside a stolen
                   node: each must end all new, all old, or paused with an alert
+  --hangs         flocks of --nodes (default 2..12) whose agents also hang, are killed or exit for up to two minutes, while their
+                  pods run on: none that needs fencing may have a network when it is replaced; also with --replicated
   --cores N       the phases of `cargo xtask bench flock` for --nodes (default 128) that share N processors and are charged for
                   their work; one JSON line a seed, 1 seed by default
   --busy N        with --cores: busy loops (default 16)
@@ -141,6 +143,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             "--fixed" => options.has_fixed_timeouts = true,
             "--translated" => options.is_translated = true,
             "--lasting" => options.has_lasting_fault = true,
+            "--hangs" => options.has_hangs = true,
             "--releases" => options.releases = true,
             "--churn" => args.churn = true,
             "--replay" => args.replay = true,
@@ -167,6 +170,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
                 | "--lasting"
                 | "--translated"
                 | "--releases"
+                | "--hangs"
         ) {
             scheduling.push(name);
         }
@@ -179,6 +183,7 @@ pub(crate) fn parse(mut parser: lexopt::Parser) -> Result<Option<Args>, lexopt::
             Options { releases: true, .. } => Options::releases,
             Options { has_lasting_fault: true, .. } => Options::lasting,
             Options { is_translated: true, .. } => Options::translated,
+            Options { has_hangs: true, .. } => Options::hangs,
             _ => Options::new,
         };
         let Options { nodes_min, nodes_max, .. } = scenario(0);
@@ -203,6 +208,9 @@ impl Args {
         }
         if self.options.racks && min < 6 {
             return Err(format!("--nodes {min}: --racks needs at least 6"));
+        }
+        if self.options.racks && self.options.has_hangs {
+            return Err("--hangs does not go with --racks, which has faults of its own".into());
         }
         if self.options.replicated && min < 3 {
             return Err(format!("--nodes {min}: --replicated needs at least 3"));

@@ -167,10 +167,13 @@ pub(crate) fn pods(
     if let Some(spec) = spec {
         template = spec.template();
         match spec.kind {
-            Kind::Service => want.extend((0..spec.replicas).map(|n| format!("{app}.{n}"))),
+            // The parts of a simulated job never finish.
+            Kind::Service | Kind::Job => {
+                want.extend((0..spec.replicas).map(|n| format!("{app}.{n}")))
+            }
             Kind::Daemon => want.extend(flock.iter().map(|s| format!("{app}.{}", s.name))),
-            // The simulator submits no jobs; `agent/wiring/tests/flock/work.rs` covers them.
-            Kind::Job | Kind::Cron => return Err(format!("{app} is neither service nor daemon")),
+            // The simulator submits none; `agent/wiring/tests/flock/work.rs` covers them.
+            Kind::Cron => return Err(format!("{app} is a cron job")),
         }
     }
     for seen in flock {

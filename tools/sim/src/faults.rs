@@ -10,6 +10,9 @@ use crate::world::{Ev, Heal, S, World};
 impl World {
     /// Injects one of the fault kinds that this seed drew.
     pub(crate) fn fault(&mut self) {
+        if self.options.has_hangs && self.rng.random() {
+            return self.silence_agent();
+        }
         let fault = self.drawn.faults[self.rng.random_range(0..self.drawn.faults.len())];
         self.inject(fault);
     }
@@ -58,6 +61,7 @@ impl World {
             Fault::Pause => {
                 if self.machines[node].node.is_some() && !self.machines[node].paused {
                     self.marks.hit("fault pause");
+                    self.fall_silent(node, false);
                     self.machines[node].paused = true;
                     let after = self.between(200, 20_000);
                     self.queue.push(self.now + after, Ev::Resume { node });
@@ -130,6 +134,35 @@ impl World {
                 self.queue.push(self.now + after, Ev::DiskWell { node });
             }
         }
+    }
+
+    /// An agent hangs, is killed or exits, while its pods and its overlay go on.
+    fn silence_agent(&mut self) {
+        let node = self.rng.random_range(0..self.machines.len());
+        // Most are short, so that the flock usually keeps its majority.
+        let max_ms = if self.rng.random_ratio(1, 4) { 120_000 } else { 15_000 };
+        let until_us = self.now + self.between(1_000, max_ms);
+        let machine = &self.machines[node];
+        self.faults += 1;
+        if machine.node.is_none() || machine.paused {
+            return;
+        }
+        let mark = ["agent hung", "agent killed", "agent stopped"][self.rng.random_range(0..3)];
+        if self.options.verbose {
+            println!("{:>8} fault {mark} n{node} until {}", self.now / 1000, until_us / 1000);
+        }
+        self.marks.hit(mark);
+        match mark {
+            "agent hung" => {
+                self.fall_silent(node, false);
+                self.machines[node].paused = true;
+                return self.queue.push(until_us, Ev::Resume { node });
+            }
+            "agent killed" => self.agent_dies(node),
+            _ => self.end(node, shutdown::Input::Quit, "fault agent quit"),
+        }
+        self.machines[node].off_until_us = until_us;
+        self.queue.push(until_us, Ev::Boot { node });
     }
 
     /// A random time in the given range of milliseconds, as microseconds.

@@ -21,6 +21,7 @@
 //!   after a power cut of all nodes;
 //! - no step of a key rotation leaves a node that does not hear another;
 //! - a member's (generation, incarnation) never goes back at an observer;
+//! - a pod of a silent agent that needs fencing has no network when it is replaced;
 //! - a spec that most nodes held is never lost;
 //! - what a disk said is durable is read back after a torn write, and nothing that was not whole on
 //!   it;
@@ -97,7 +98,7 @@ const fn racks(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 64] = [
+pub const REGRESSIONS: [Regression; 66] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -203,6 +204,9 @@ pub const REGRESSIONS: [Regression; 64] = [
     racks(200415),
     // An update stopped a ready pod without promises, because its node had just been fenced.
     racks(401493),
+    // A coordinator that got a farewell late replaced the pods of the stopped agent at once.
+    racks(400030),
+    racks(400084),
 ];
 
 #[must_use]

@@ -41,6 +41,13 @@ impl Marks {
         REQUIRED_RACKS.iter().copied().filter(|name| !self.0.contains_key(name)).collect()
     }
 
+    /// As [`missing`](Self::missing), for runs with silent agents.
+    #[must_use]
+    pub fn missing_hangs(&self, has_volumes: bool) -> Vec<&'static str> {
+        let kinds = REQUIRED_FENCED.into_iter().filter(|_| !has_volumes);
+        kinds.chain(REQUIRED_HANGS).filter(|name| !self.0.contains_key(name)).collect()
+    }
+
     /// As [`missing`](Self::missing), for runs with releases.
     #[must_use]
     pub fn missing_releases(&self) -> Vec<&'static str> {
@@ -203,6 +210,16 @@ pub const REQUIRED_RELEASES: [&str; 10] = [
     "project paused",
     "thief published a record",
 ];
+
+/// A pod of a silent agent had lost its network when its replacement started.
+pub const FENCED: &str = "fenced before its replacement";
+
+/// Required of runs with silent agents.
+pub const REQUIRED_HANGS: [&str; 5] =
+    ["agent hung", "agent killed", "agent stopped", FENCED, "overlay exited"];
+
+/// Required of those of them that have no volumes.
+pub const REQUIRED_FENCED: [&str; 3] = ["fenced: job", "fenced: no duplicates", "fenced: unique"];
 
 /// A violation: two usable copies of one volume exist.
 pub const DUPLICATE_VOLUME: &str = "two live volumes of one name";

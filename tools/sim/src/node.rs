@@ -111,6 +111,14 @@ pub enum InjectedBug {
     Spread,
     /// It does not announce the planned absence of its shutdown.
     Absence,
+    /// Its overlay's lease outlasts the detection of a death.
+    LongLease,
+    /// Its overlay's lease is shorter than its sleeps.
+    ShortLease,
+    /// It takes the long lease at its exit even if it is cut off.
+    Farewell,
+    /// Its overlay never exits.
+    Exit,
 }
 
 /// The pod address range; small enough that nodes collide on prefixes.

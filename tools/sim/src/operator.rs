@@ -22,6 +22,9 @@ pub struct App {
     replicas: usize,
     image: u32,
     unique: bool,
+    /// A job whose parts never finish.
+    is_job: bool,
+    forbids_duplicates: bool,
     hard: bool,
     surge: u32,
     unavailable: u32,
@@ -36,14 +39,16 @@ pub struct App {
 pub struct Operator {
     /// Whether some versions never get ready.
     errs: bool,
+    /// Whether some apps are jobs or forbid duplicates.
+    has_fenced_apps: bool,
     apps: Vec<App>,
 }
 
 impl Operator {
     /// `errs`: some of the versions that it submits never get ready.
     #[must_use]
-    pub fn new(errs: bool) -> Self {
-        Self { errs, ..Self::default() }
+    pub fn new(errs: bool, has_fenced_apps: bool) -> Self {
+        Self { errs, has_fenced_apps, ..Self::default() }
     }
 
     /// The operator's next submission, given the number of nodes that are sure to remain.
@@ -55,7 +60,11 @@ impl Operator {
     ) -> AppVersion {
         let alive: Vec<usize> = (0..self.apps.len()).filter(|i| !self.apps[*i].deleted).collect();
         if alive.is_empty() || (alive.len() < APPS_MAX && rng.random_bool(0.35)) {
-            let app = new_app(self.apps.len(), nodes, rng);
+            let mut app = new_app(self.apps.len(), nodes, rng);
+            if self.has_fenced_apps && !app.daemon && !app.unique {
+                app.is_job = rng.random_ratio(1, 3);
+                app.forbids_duplicates = !app.is_job && rng.random();
+            }
             marks.hit(if app.daemon { "operator daemon" } else { "operator new" });
             self.apps.push(app);
             let at = self.apps.len() - 1;
@@ -82,7 +91,7 @@ impl Operator {
                 marks.hit("operator stop");
             }
         }
-        let bad = self.errs && !app.daemon && app.image.is_multiple_of(BAD_EVERY);
+        let bad = self.errs && !app.daemon && !app.is_job && app.image.is_multiple_of(BAD_EVERY);
         if bad {
             marks.hit("operator bad version");
         }
@@ -103,6 +112,8 @@ fn new_app(number: usize, nodes: usize, rng: &mut Xoshiro256PlusPlus) -> App {
         replicas: replicas(unique, nodes, rng).max(1),
         image: 1,
         unique,
+        is_job: false,
+        forbids_duplicates: false,
         hard: rng.random_bool(0.2),
         surge: rng.random_range(0..3),
         unavailable: rng.random_range(1..3),
@@ -119,7 +130,14 @@ fn submitted(app: &mut App, bad: bool) -> AppVersion {
     if app.daemon {
         text.push_str("kind = \"daemon\"\n");
     } else {
-        text.push_str(&format!("replicas = {}\n", app.replicas));
+        let (key, least) = if app.is_job { ("completions", 1) } else { ("replicas", 0) };
+        text.push_str(&format!("{key} = {}\n", app.replicas.max(least)));
+    }
+    if app.is_job {
+        text.push_str("kind = \"job\"\npartition.replace_after = \"0s\"\n");
+    }
+    if app.forbids_duplicates {
+        text.push_str("partition.duplicates = false\n");
     }
     text.push_str(&format!(
         "[[container]]\nname = \"main\"\nimage = \"{kind}:{image}\"\ncpu = 0.1\nmemory = \"64Mi\"\n"
@@ -133,9 +151,11 @@ fn submitted(app: &mut App, bad: bool) -> AppVersion {
             text.push_str("spread = [{ by = \"rack\", max_skew = 1, mode = \"hard\" }]\n");
         }
     }
-    text.push_str(&format!(
-        "[update]\nmax_surge = {surge}\nmax_unavailable = {unavailable}\nwatch = \"1s\"\n"
-    ));
+    if !app.is_job {
+        text.push_str(&format!(
+            "[update]\nmax_surge = {surge}\nmax_unavailable = {unavailable}\nwatch = \"1s\"\n"
+        ));
+    }
     let before = app.text.clone();
     if !bad {
         app.text.clone_from(&text);

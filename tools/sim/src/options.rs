@@ -37,6 +37,9 @@ pub struct Options {
     pub has_lasting_fault: bool,
     /// NAT separates the nodes, and a stolen one lies about addresses.
     pub is_translated: bool,
+    /// Half of the faults silence an agent for up to two minutes, and more apps need fencing. It is
+    /// no kind of [`Fault`], because one more of those changes the rates that each seed draws.
+    pub has_hangs: bool,
     /// How long tombstones live; by default as in a real flock.
     #[serde(skip)]
     pub tombstone_ms: Option<u64>,
@@ -69,6 +72,7 @@ impl Options {
             releases: false,
             has_lasting_fault: false,
             is_translated: false,
+            has_hangs: false,
             tombstone_ms: None,
             has_fixed_timeouts: false,
             verbose: false,
@@ -106,6 +110,12 @@ impl Options {
         Self { is_translated: true, nodes_min: 4, nodes_max: 12, ..Self::new(seed) }
     }
 
+    /// The defaults for a seed with silent agents.
+    #[must_use]
+    pub fn hangs(seed: u64) -> Self {
+        Self { has_hangs: true, nodes_min: 2, nodes_max: 12, ..Self::new(seed) }
+    }
+
     /// The defaults for a seed with releases.
     #[must_use]
     pub fn releases(seed: u64) -> Self {
@@ -124,8 +134,9 @@ impl Options {
             _ if self.is_translated => " --translated",
             _ => "",
         };
+        let hangs = if self.has_hangs { " --hangs" } else { "" };
         format!(
-            "cargo xtask sim{scenario} --start {} --seeds 1 --nodes {}..{} --seconds {} --kinds {} --pace {} --verbose",
+            "cargo xtask sim{scenario}{hangs} --start {} --seeds 1 --nodes {}..{} --seconds {} --kinds {} --pace {} --verbose",
             self.seed, self.nodes_min, self.nodes_max, self.safety_s, self.kinds, self.pace
         )
     }

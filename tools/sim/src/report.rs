@@ -135,6 +135,9 @@ impl Summary {
         }
         if summary.seeds >= SEEDS_MIN {
             summary.missing_marks = match has_volumes {
+                _ if reports.iter().all(|r| r.options.has_hangs) => {
+                    marks.missing_hangs(has_volumes)
+                }
                 true if has_racks => marks.missing_racks(),
                 true if reports.iter().all(|r| r.options.replicated) => marks.missing_replicated(),
                 true => marks.missing_volumes(),

@@ -10,6 +10,7 @@ pub(crate) fn run() {
     a_failover_that_a_flapping_node_blocks_is_found();
     a_half_undone_release_is_found();
     each_rule_of_racks_finds_its_bug();
+    each_rule_of_the_lease_finds_its_bug();
     injected_bugs_are_found();
     injected_volume_bugs_are_found();
     priorities_and_quotas_hold_under_faults();
@@ -52,6 +53,20 @@ fn each_rule_of_racks_finds_its_bug() {
         let run = |seed| sim::run(&Options { broken: Some(bug), ..options(seed) });
         let found = (0..100).find_map(|seed| run(seed).violations.pop()).unwrap_or_default();
         assert!(found.contains(&format!("ms: {rule}: ")), "{bug:?}: {found:?}");
+        println!("with the bug {bug:?}: {found}");
+    }
+}
+
+fn each_rule_of_the_lease_finds_its_bug() {
+    for (bug, words) in [
+        (InjectedBug::LongLease, "still has a network"),
+        (InjectedBug::Farewell, "exits in a minority"),
+        (InjectedBug::ShortLease, "ran out in a sleep"),
+        (InjectedBug::Exit, "under outdated policies"),
+    ] {
+        let run = |seed| sim::run(&Options { broken: Some(bug), ..Options::hangs(seed) });
+        let found = (0..1000).find_map(|seed| run(seed).violations.pop()).unwrap_or_default();
+        assert!(found.contains(words), "{bug:?}: {found:?}");
         println!("with the bug {bug:?}: {found}");
     }
 }

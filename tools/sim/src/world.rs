@@ -8,6 +8,7 @@ mod healing;
 mod host;
 mod images;
 mod lasting;
+mod lease;
 mod machine;
 mod nat;
 mod nodes;
@@ -176,6 +177,7 @@ impl World {
         };
         let clocks = clocks(&options, &drawn);
         let errs = drawn.faults.contains(&Fault::Blackout);
+        let operator = Operator::new(errs, options.has_hangs);
         let machines: Vec<Machine> =
             clocks.into_iter().enumerate().map(|(i, c)| machine(i, drawn.racks, c)).collect();
         Self {
@@ -189,7 +191,7 @@ impl World {
             sides_since: None,
             token: 0,
             marks: Marks::default(),
-            operator: Operator::new(errs),
+            operator,
             pending: Vec::new(),
             acked: BTreeMap::new(),
             violations: Vec::new(),
@@ -283,8 +285,13 @@ impl World {
             let expires = |world: &Self| {
                 world.snapshots().is_ok_and(|flock| check::differ_in_tombstones_only(&flock))
             };
+            // A record that is on its way at one attempt does not end the wait for the expiry.
+            let mut attempts_max = 20;
             for attempt in 0..140 {
-                if wrong.is_err() && (attempt < 20 || expires(&self)) {
+                if wrong.is_err() && expires(&self) {
+                    attempts_max = attempt + 20;
+                }
+                if wrong.is_err() && attempt < attempts_max {
                     self.advance(self.now + S / 2);
                     wrong = self.whole();
                 }

@@ -64,6 +64,7 @@ impl World {
             self.unclog(node);
             self.machines[node].disk_slow = false;
             self.machines[node].tears = None;
+            self.machines[node].off_until_us = 0;
             self.steady(node);
             self.correct_clock(node);
         }

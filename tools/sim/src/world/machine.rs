@@ -12,6 +12,7 @@ use rand::{RngExt, SeedableRng};
 use sched::{NodeRecord, PodObservation};
 use wiring::shutdown::Purpose;
 
+use super::lease::Overlay;
 use super::rotation::Keys;
 use super::{Ev, World};
 use crate::clock::Clock;
@@ -36,6 +37,9 @@ pub(crate) struct Machine {
     pub(crate) disk: Disk,
     pub(crate) store: Store,
     pub(crate) kernel: Kernel,
+    pub(super) overlay: Overlay,
+    /// The generation of an agent that a peer saw leave before it knew that the pods stay.
+    pub(super) late_farewell: Option<u64>,
     pub(super) record: NodeRecord,
     pub(super) devices: BTreeMap<String, Vec<String>>,
     /// Its gateway answers pings.
@@ -80,6 +84,7 @@ impl Machine {
         self.wake_at = None;
         self.tears = None;
         self.kernel = Kernel::default();
+        self.overlay = Overlay::default();
         self.store.power_cut(self.store.disk.ops() % (WRITTEN_MAX + 1));
         self.boots += 1;
     }
@@ -116,6 +121,7 @@ impl World {
                 self.check_power_off(node);
             }
         }
+        self.fall_silent(node, true);
         // It waits for its disk.
         self.agent_dies(node);
         if purpose == Purpose::Power {
@@ -146,6 +152,7 @@ impl World {
 
     /// The agent alone dies; what it wrote is in the page cache and survives.
     pub(crate) fn agent_dies(&mut self, node: usize) {
+        self.fall_silent(node, false);
         let wall = self.wall_ms(node);
         let m = &mut self.machines[node];
         m.node = None;
@@ -181,6 +188,8 @@ pub(super) fn machine(i: usize, racks: usize, clock: Clock) -> Machine {
         disk: Disk::default(),
         store: Store::default(),
         kernel: Kernel::default(),
+        overlay: Overlay::default(),
+        late_farewell: None,
         record: NodeRecord {
             cpu_milli: 4_000,
             memory_bytes: 4 << 30,

@@ -86,6 +86,7 @@ impl World {
         };
         let mut effects = Vec::new();
         m.node = Some(Node::boot(boot, now, wall, &mut effects));
+        self.renew_lease(node);
         self.note(&[b"boot", &node.to_be_bytes()]);
         self.apply(node, effects);
     }
@@ -109,6 +110,7 @@ impl World {
         }
         let mut effects = std::mem::take(&mut self.spare);
         node.datagram(now, wall, from, &bytes, &mut effects);
+        self.renew_lease(to);
         self.note_datagram(to, &bytes);
         self.apply(to, effects);
     }
@@ -136,6 +138,7 @@ impl World {
         }
         let mut effects = std::mem::take(&mut self.spare);
         n.timer(now, wall, &mut effects);
+        self.renew_lease(node);
         self.apply(node, effects);
     }
 
@@ -145,6 +148,7 @@ impl World {
             return;
         }
         m.paused = false;
+        self.renew_lease(node);
         self.catch_up(node);
     }
 
@@ -301,6 +305,11 @@ impl World {
             Effect::Sched(event) => self.sched_event(node, &event),
             Effect::Member(member) => {
                 self.deaths += u64::from(member.state == gossip::State::Dead);
+                match member.state {
+                    gossip::State::Suspect => self.note_suspicion(&member.name),
+                    gossip::State::Left => self.note_leave(node, &member.name),
+                    _ => {}
+                }
                 let place = (member.generation, member.incarnation);
                 let seen = self.machines[node].seen.entry(member.name.to_string()).or_default();
                 if place < *seen {

@@ -21,6 +21,7 @@ impl World {
             let (at, me, pod) = (self.now / 1000, &self.machines[node].name, claim.pod_name());
             println!("{at:>8} {me}: start {pod} ({id}) generation {}", claim.record.generation);
         }
+        self.check_fencing(node, &claim);
         let Some(start) = self.machines[node].kernel.start(claim, addr) else { return };
         if self.options.volumes && !self.claim_volumes(node, &id) {
             return;
@@ -60,7 +61,15 @@ impl World {
             let mut nodes = ours.iter().filter_map(|i| self.machines[*i].node.as_ref());
             nodes.any(|node| node.gossip.member(&m.name).is_some())
         };
+        // Nodes that have said farewell count only while others are lost.
+        let has_left = |m: &Machine| {
+            let member = self.machines[node].node.as_ref().and_then(|it| it.gossip.member(&m.name));
+            member.is_some_and(|it| it.state == gossip::State::Left)
+        };
         let roster = self.machines.iter().enumerate().filter(|(_, m)| !m.gone);
+        if roster.clone().all(|(i, m)| on_side(&i) || has_left(m)) {
+            return false;
+        }
         let roster = roster.filter(|(i, m)| self.net.side[*i] == side || known(m)).count();
         let ours = ours.iter().filter(|i| !self.machines[**i].gone).count();
         self.now >= since.max(fresh) + KNOWN_US && ours * 2 <= roster

@@ -80,7 +80,6 @@ impl World {
         self.advance(self.now + self.options.safety_s * S);
         // The operators are interrupted, so their leases have to run out.
         self.shared.racks.jobs.clear();
-        self.machines.iter_mut().for_each(|m| m.off_until_us = 0);
         self.heal_all();
         self.machines.iter().for_each(|m| m.store.disk.cut_at(usize::MAX));
         let healed_us = self.now;
