@@ -149,7 +149,8 @@ impl Worker {
         if self.links.is_none() {
             let events = self.events.clone();
             let on_message = move |from, bytes| drop(events.try_send(Event::Message(from, bytes)));
-            let links = Links::spawn(self.config.clone(), &self.overlay, Box::new(on_message));
+            let links =
+                Links::spawn(self.config.clone(), self.overlay.clone(), Box::new(on_message));
             self.links = Some(links?);
         }
         for site in self.plans.keys() {
@@ -185,8 +186,8 @@ impl Worker {
         }
         if peers != self.peers
             && let Some(links) = &self.links
-            && links.set_peers(peers.clone()).is_ok()
         {
+            links.set_peers(peers.clone());
             self.peers = peers;
         }
     }

@@ -6,7 +6,7 @@
 //!   shims' sockets, gossip's UDP socket ─────────▶ │ `event_loop` drives the │
 //!   worker (mounts, namespaces, shims) ◀──jobs──── │ parts of `node`, which  │
 //!   fetch (blobs from peers)           ◀─orders─── └─ hold the pure cores ───┘
-//!   data thread (netshim): pods' TUNs ⇄ encrypted UDP
+//!   overlay process (netshim): pods' TUNs ⇄ encrypted UDP
 //! ```
 //!
 //! Invariants: the core thread never blocks on disk, network or a child, except for the gossip
@@ -43,6 +43,7 @@ mod monitor;
 pub mod moves;
 pub mod namespace;
 pub mod node;
+pub mod overlay;
 mod pools;
 pub mod prober;
 mod problems;

@@ -9,6 +9,7 @@
 //! quelead netboot                   boots other machines; started by the agent only
 //! quelead shim ID                   one pod; started by the agent only
 //! quelead hold                      keeps the pods' cgroup; started by quelea-pods.service only
+//! quelead overlay                   carries the pods' packets; started by the agent only
 //! quelead ingress                   the HTTPS proxy for apps; started by the agent only
 //! quelead exchange                  the gossip with one other site; started by the agent only
 //! quelead probe                     sends test packets; started by `quelea` only
@@ -65,6 +66,9 @@ fn main() -> ExitCode {
     }
     if all.get(1).is_some_and(|role| role == containers::cgroup::holder::ROLE) {
         return code(containers::cgroup::holder::main());
+    }
+    if all.get(1).is_some_and(|role| role == agent::overlay::ROLE) {
+        return code(agent::overlay::main(all.get(2).map(std::path::Path::new)));
     }
     if has(Ingress) && all.get(1).is_some_and(|role| role == "ingress") {
         return code(listeners::main());

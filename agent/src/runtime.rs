@@ -72,6 +72,7 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
         }
         file => file?,
     };
+    crate::overlay::announce_agent(&file.run);
     crate::logging::keep_in(&file.run);
     crate::logging::set_level(file.log_level.unwrap_or_default());
     if let Err(error) = containers::crash::record_agent(&file.run, client::version::text()) {
@@ -347,6 +348,7 @@ fn start(
     let pod_cgroups = cgroup.clone();
     let machine_state = Arc::new(MachineState::new(machine.config_path(), &config.run));
     let resources = Resources {
+        overlay: Box::new(crate::overlay::Processes::new(&config.run, cgroup.as_ref())),
         credentials,
         trust: trust.clone(),
         store: store.clone(),

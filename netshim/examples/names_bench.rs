@@ -10,12 +10,12 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use netshim::names::{Directory, Server, SharedDirectory, directory};
+use netshim::names::{Directory, SharedDirectory, directory};
 
 #[path = "../tests/it/support.rs"]
 mod support;
 
-use support::{MTU, Net, Options, inside, spawn_inside};
+use support::{Net, Options, inside, spawn_inside};
 
 const ROUNDS: usize = 7;
 const QUESTIONS: u32 = 20_000;
@@ -62,8 +62,8 @@ fn main() {
     shelf.update(|directory| *directory = made);
     let node = &net.nodes[0];
     let (gateway, ip6) = (node.prefix4.gateway(), node.prefix6.gateway());
-    let (server, tun) = node.space.run(move || Server::start(gateway, ip6, MTU, shelf).unwrap());
-    node.overlay().set_names(tun).unwrap();
+    node.overlay().serve_names(gateway, ip6).unwrap();
+    node.overlay().update_names(&shelf, None);
     let started = spawn_inside(&peer.netns, || {
         let args = ["-k", "-C", "/dev/null", "--no-resolv", "--no-hosts", "--user=root"];
         let mut dnsmasq = Command::new("dnsmasq");
@@ -101,5 +101,4 @@ fn main() {
     println!("{line}");
     let _ = dnsmasq.kill();
     let _ = dnsmasq.wait();
-    drop(server);
 }

@@ -63,7 +63,8 @@ fn main() {
     let backend = Backend::new(b.addr.ip4, true);
     let service = Service { backends: [backend].into(), ..Service::default() };
     let table = Table { services: [(front, service)].into(), ..Table::default() };
-    net.nodes[0].overlay().set_services(table).unwrap();
+    net.nodes[0].overlay().set_services(table);
+    net.nodes[0].overlay().settle();
     // Each side has an allow rule for the other, as in a default-deny cluster.
     let names = |number| Some(AllowList { apps: [number].into(), ..AllowList::default() }.into());
     let rules = Rules {
@@ -72,7 +73,8 @@ fn main() {
         ..Rules::default()
     };
     for node in &net.nodes[..2] {
-        node.overlay().set_rules(rules.clone()).unwrap();
+        node.overlay().set_rules(rules.clone());
+        node.overlay().settle();
     }
     if args.get(2).is_some_and(|only| only == "cost") {
         let way = |name, addr| Way {
@@ -213,7 +215,7 @@ fn cpu_s(others: &[u32]) -> f64 {
         + others.iter().map(|pid| peers::cpu_s(*pid)).sum::<f64>()
 }
 
-/// One run; CPU of client, server and this process (the data threads).
+/// One run; CPU of client, server and this process (the workers).
 fn iperf(way: &Way, what: &[&str]) -> Round {
     let addr = way.addr.to_string();
     let before = cpu_s(&way.carriers);

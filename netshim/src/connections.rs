@@ -12,14 +12,12 @@
 //! Only the node that holds both connections needs to know about the clash.
 //!
 //! Both directions of a flow carry the client's port, and a translated port keeps its lowest bits.
-//! So several tables can divide a node's flows by those bits, and share nothing.
-
-use std::sync::Arc;
+//! So several tables divide a node's flows by those bits ([`shard_of`]), and share nothing.
 
 use limits::Limit;
 
-use crate::counters::Counters;
 use crate::forwarding::End;
+use crate::status::CountersRef;
 
 mod direct;
 mod entries;
@@ -32,6 +30,7 @@ use entries::{Entries, Entry, NONE};
 #[cfg(test)]
 pub(crate) use flow::FIN;
 pub(crate) use flow::{ACK, Direction, ENDED, Flow, Key, Kind, RST, SYN, Segment, State};
+pub(crate) use persist::split;
 pub use persist::{ConnectionEntry, kept};
 use shares::Shares;
 
@@ -42,7 +41,7 @@ const CAPACITY_MAX: u32 = 1 << 23;
 /// The source ports tried for a clashing connection. If all are taken, it is refused.
 const PORTS_TRIED_MAX: usize = 128;
 /// The bits that a translated port keeps.
-const SHARD_MASK: u16 = 15;
+const SHARD_MASK: u16 = 31;
 /// An entry is removed after this many keepalive probes without an answer, as in Linux.
 const PROBES_MAX: u8 = 9;
 /// The entries that one call of [`Connections::expire`] removes, and those that it probes.
@@ -59,6 +58,12 @@ pub(crate) fn capacity_for(memory_bytes: u64) -> u32 {
     entries.clamp(CAPACITY_MIN, CAPACITY_MAX)
 }
 
+/// Which of so many shards, a power of two up to 16, has the flows of a client's port. The lowest
+/// bit is of no use: Linux gives even ports to `connect`, and odd ones to `bind`.
+pub(crate) fn shard_of(client_port: u16, shards: usize) -> usize {
+    usize::from(client_port >> 1) & (shards - 1)
+}
+
 /// A connection's owner has used up its share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ShareFull;
@@ -70,7 +75,7 @@ pub(crate) struct Connections {
     shares: Shares,
     /// The most entries of one owner in one state that may be evicted.
     queue_len_max: u32,
-    counters: Arc<Counters>,
+    counters: CountersRef,
     /// The table's clock when the caller's was 0.
     epoch_s: u32,
     /// No entry expires before this.
@@ -79,16 +84,20 @@ pub(crate) struct Connections {
     pass: Option<(u32, u64)>,
     /// The number of entries of [`Kind::Direct`].
     direct: u32,
+    /// The number of entries whose client is its own replica.
+    hairpins: u32,
     /// Where the next search for a free port starts.
     port: u16,
     file: Option<persist::Changes>,
+    /// An entry has come, gone or changed its state since [`Connections::take_changed`].
+    is_changed: bool,
     /// For [`Connections::move_forward`]: the front's length, and where its last search ended.
     front_len: u32,
     front_hand: u32,
 }
 
 impl Connections {
-    pub(crate) fn new(capacity: u32, counters: Arc<Counters>) -> Self {
+    pub(crate) fn new(capacity: u32, counters: CountersRef) -> Self {
         let queue_len_max = (capacity / 32).max(CAPACITY_MIN.min(capacity / 4));
         counters.limit(Limit::Connections).set_max(capacity.into());
         counters.limit(Limit::Handshakes).set_max(queue_len_max.into());
@@ -101,8 +110,10 @@ impl Connections {
             expiry_s: u32::MAX,
             pass: None,
             direct: 0,
+            hairpins: 0,
             port: 0,
             file: None,
+            is_changed: false,
             front_len: persist::FRONT_LEN,
             front_hand: 0,
         }
@@ -119,6 +130,10 @@ impl Connections {
 
     pub(crate) fn has_direct(&self) -> bool {
         self.direct > 0
+    }
+
+    pub(crate) fn has_hairpins(&self) -> bool {
+        self.hairpins > 0
     }
 
     pub(crate) fn has_translated(&self) -> bool {
@@ -198,7 +213,7 @@ impl Connections {
         // Some servers trust privileged source ports (rresvport(3)), so the port keeps its class.
         // The ranges are nearly those of Linux's NAT.
         let (first, count) = match flow.client.1 {
-            0..512 => (16, 496),
+            0..512 => (32, 480),
             512..1_024 => (608, 416),
             _ => (1_024, 64_512),
         };
@@ -219,6 +234,7 @@ impl Connections {
         let share = self.shares.open(flow.owner());
         let at = self.entries.push(Entry { flow, share, older: NONE, newer: NONE });
         self.shares.link(&mut self.entries, at);
+        self.hairpins += u32::from(flow.is_hairpin());
         self.direct += u32::from(matches!(flow.kind, Kind::Direct { .. }));
         self.expiry_s = self.expiry_s.min(flow.last_s + flow.state.timeout_s());
         self.mark_changed(at);
@@ -232,6 +248,7 @@ impl Connections {
         self.shares.close_if_empty(entry.share);
         self.entries.swap_remove(at);
         self.shares.point_neighbours(&mut self.entries, at, (at, at));
+        self.hairpins -= u32::from(entry.flow.is_hairpin());
         self.direct -= u32::from(matches!(entry.flow.kind, Kind::Direct { .. }));
         self.mark_changed(at);
         self.mark_changed(self.len());

@@ -1,4 +1,4 @@
-//! The data thread's counters.
+//! The overlay's counters.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -88,6 +88,9 @@ counters! {
         DnsLimit = "dns_limit",
         /// It waited in the longest queue, when the overlay or the link could not keep up.
         QueueFull = "queue_full",
+        /// Its pod must not run twice, and the agent has been silent for so long that the flock may
+        /// have replaced it.
+        Fenced = "fenced",
     }
 }
 
@@ -119,9 +122,11 @@ counters! {
     }
 }
 
-/// Only the data thread writes these, so it needs no locked instructions; any thread may read them.
-#[derive(Debug, Default)]
+/// One thread at a time writes these, so it needs no locked instructions; any may read them.
+#[derive(Debug)]
+#[repr(C, align(128))]
 pub(crate) struct Counters {
+    locked_ns: AtomicU64,
     drops: [AtomicU64; DropReason::ALL.len()],
     counts: [AtomicU64; Count::ALL.len()],
     limits: [Gauge; LIMITS.len()],
@@ -155,20 +160,13 @@ impl Counters {
         }
     }
 
+    pub(crate) fn add_locked_ns(&self, time_ns: u64) {
+        self.locked_ns.store(self.locked_ns.load(Relaxed).wrapping_add(time_ns), Relaxed);
+    }
+
+    #[cfg(test)]
     pub(crate) fn snapshot(&self) -> Stats {
-        Stats {
-            drops: DropReason::ALL
-                .iter()
-                .zip(&self.drops)
-                .map(|(d, v)| (*d, v.load(Relaxed)))
-                .collect(),
-            counts: Count::ALL
-                .iter()
-                .zip(&self.counts)
-                .map(|(c, v)| (*c, v.load(Relaxed)))
-                .collect(),
-            ..Stats::default()
-        }
+        Stats::sum(&[self])
     }
 }
 
@@ -183,9 +181,28 @@ pub struct Stats {
     pub sessions: u64,
     /// Whether UDP segmentation offload is in use.
     pub gso: bool,
+    /// The threads that carry packets.
+    pub threads: u64,
+    /// The time that they have waited for locks or held them. The latter is from samples.
+    pub locked_ns: u64,
 }
 
 impl Stats {
+    pub(crate) fn sum(all: &[&Counters]) -> Self {
+        let sum = |cell: &dyn Fn(&Counters) -> Option<&AtomicU64>| {
+            let values = all.iter().filter_map(|it| cell(it)).map(|it| it.load(Relaxed));
+            values.fold(0, u64::wrapping_add)
+        };
+        let drops = |why: &DropReason| (*why, sum(&|it| it.drops.get(*why as usize)));
+        let counts = |what: &Count| (*what, sum(&|it| it.counts.get(*what as usize)));
+        Self {
+            drops: DropReason::ALL.iter().map(drops).collect(),
+            counts: Count::ALL.iter().map(counts).collect(),
+            locked_ns: sum(&|it| Some(&it.locked_ns)),
+            ..Self::default()
+        }
+    }
+
     /// How many packets were dropped for this reason.
     pub fn drops(&self, why: DropReason) -> u64 {
         self.drops.iter().find(|(d, _)| *d == why).map_or(0, |(_, v)| *v)

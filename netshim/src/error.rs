@@ -26,7 +26,7 @@ pub enum Error {
     Netns { op: &'static str, errno: io::Error },
     /// The overlay's UDP socket could not be bound: port in use or address not ours.
     Bind { addr: SocketAddr, errno: io::Error },
-    /// The data thread could not be set up (epoll, waker, thread).
+    /// A thread, or what it needs, could not be set up.
     Thread { op: &'static str, errno: io::Error },
     /// A configuration that cannot work. Nothing was changed.
     Config { field: &'static str, why: &'static str },
@@ -36,13 +36,6 @@ pub enum Error {
         /// When the next one becomes free, in the caller's microseconds; `None` if all are in use.
         free_at_us: Option<u64>,
     },
-    /// A table is full: the limit is named. Nothing was changed.
-    Full {
-        /// The name of the `*_MAX` constant.
-        limit: &'static str,
-    },
-    /// The data thread has ended; the overlay must be spawned again.
-    Stopped,
 }
 
 impl fmt::Display for Error {
@@ -85,18 +78,6 @@ impl fmt::Display for Error {
             Error::AddressesExhausted { free_at_us: None } => {
                 write!(f, "no free pod address: all addresses of this node's subnet are in use")
             }
-            Error::Full { limit } => {
-                write!(
-                    f,
-                    "the pod network is overloaded: its queue of configuration changes is \
-                    full ({limit})"
-                )
-            }
-            Error::Stopped => write!(
-                f,
-                "the pod network's packet forwarding thread has stopped; \
-                restart the agent on this node"
-            ),
         }
     }
 }

@@ -12,8 +12,10 @@
 //! are replaced as a whole, never edited while a packet is in flight.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use compact::{BTreeMap, BTreeSet};
+use serde::{Deserialize, Serialize};
 
 use crate::addr::{Prefix4, Prefix6, Range4};
 use crate::counters::DropReason;
@@ -91,7 +93,7 @@ pub(crate) struct PeerPrefixes {
 }
 
 /// This node's part of [`Routes`].
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnPrefixes {
     /// The flock's IPv4 range.
     pub(crate) range4: Range4,
@@ -219,11 +221,13 @@ pub(crate) fn is_node_prefix6(prefix: Prefix6, overlay6: Prefix6) -> bool {
 #[derive(Debug, Clone)]
 pub(crate) struct Pods {
     by_host: Vec<Option<PodAddr>>,
+    /// The pods that must not run twice.
+    pub(crate) exclusive: BTreeSet<PodId>,
 }
 
 impl Default for Pods {
     fn default() -> Self {
-        Self { by_host: vec![None; 256] }
+        Self { by_host: vec![None; 256], exclusive: BTreeSet::new() }
     }
 }
 
@@ -246,6 +250,7 @@ impl Pods {
     pub(crate) fn remove(&mut self, addr: IpAddr) -> Option<PodId> {
         let id = self.find(addr)?;
         *self.by_host.get_mut(usize::from(id.0))? = None;
+        self.exclusive.remove(&id);
         Some(id)
     }
 
@@ -272,7 +277,7 @@ impl Pods {
 #[derive(Debug, Clone)]
 pub(crate) struct Path {
     /// Prefixes of this node and its peers.
-    pub(crate) routes: Routes,
+    pub(crate) routes: Arc<Routes>,
     /// Pods of this node.
     pub(crate) pods: Pods,
     /// Whether there is a host interface.

@@ -65,7 +65,7 @@ impl Datagram {
     }
 }
 
-/// The incomplete datagrams of one data thread, oldest first.
+/// The incomplete datagrams of one worker, oldest first.
 #[derive(Default)]
 pub(crate) struct Reassembly(VecDeque<Datagram>);
 
@@ -218,7 +218,12 @@ mod tests {
     }
 
     fn push(table: &mut Reassembly, now_us: u64, from: End, packet: &[u8]) -> Option<Vec<u8>> {
-        table.push(now_us, from, (&Inner::parse(packet).unwrap(), packet), &Counters::default())
+        table.push(
+            now_us,
+            from,
+            (&Inner::parse(packet).unwrap(), packet),
+            &crate::status::CountersRef::default(),
+        )
     }
 
     proptest! {
@@ -264,7 +269,7 @@ mod tests {
         }
         assert_eq!(table.0.len(), DATAGRAMS_MAX);
         assert_eq!(push(&mut table, 0, End::Host, &parts[1]), Some(whole));
-        table.expire(TIMEOUT_US, &Counters::default());
+        table.expire(TIMEOUT_US, &crate::status::CountersRef::default());
         assert!(table.0.is_empty());
     }
 }

@@ -1,6 +1,6 @@
 //! The overlay's limits that pods and outside clients can fill: how full each is, and who fills it.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use limits::{Holder, Limit, Reading};
@@ -44,7 +44,7 @@ impl Owner {
     }
 }
 
-/// Only the data thread counts; any thread may read.
+/// One thread at a time counts; any may read.
 #[derive(Debug, Default)]
 pub(crate) struct Gauge {
     used: AtomicU64,
@@ -89,6 +89,16 @@ impl Gauge {
         });
         let (used, max, refused) = (self.used(), self.max(), self.refused());
         Reading { limit, instance: 0, used, max, refused, holder }
+    }
+
+    /// Takes the reading of a limit whose holders are pods.
+    pub(crate) fn set(&self, reading: &Reading) {
+        if let Some(Holder::Address(IpAddr::V4(ip))) = reading.holder {
+            self.owner.store(Owner::Pod(ip).to_bits(), Relaxed);
+        }
+        self.set_used(reading.used);
+        self.set_max(reading.max);
+        self.refused.store(reading.refused, Relaxed);
     }
 
     pub(crate) fn refuse(&self, owner: Option<Owner>) {

@@ -345,7 +345,7 @@ fn hash(parts: &[&[u8]]) -> [u8; 32] {
 }
 
 /// The addresses of one pod.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PodAddr {
     /// Inside the node's IPv4 prefix.
     pub ip4: Ipv4Addr,

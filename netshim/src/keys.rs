@@ -3,11 +3,12 @@
 use std::fmt;
 
 use rand::Rng;
+use serde::{Deserialize, Serialize};
 use snow::params::DHChoice;
 use snow::resolvers::{CryptoResolver, DefaultResolver};
 
 /// A node's X25519 private key. It is generated on the node and never leaves it.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct SecretKey([u8; 32]);
 
 impl SecretKey {
@@ -40,7 +41,7 @@ impl SecretKey {
 }
 
 /// A node's X25519 public key, known from the membership.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PublicKey(pub [u8; 32]);
 
 impl fmt::Debug for PublicKey {
@@ -51,7 +52,7 @@ impl fmt::Debug for PublicKey {
 }
 
 /// The cluster's pre-shared key. Packets from senders without it are dropped unread.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Psk([u8; 32]);
 
 impl Psk {

@@ -1,11 +1,11 @@
 //! Packets: pod networks, the encrypted overlay and address management.
 //!
 //! Every pod has a network namespace with one L3 TUN; every node has one more, `mesh0`, for itself.
-//! One thread moves packets between these TUNs and one UDP socket, in the clear between pods of a
-//! node and sealed between nodes.
+//! The workers of one process move packets between these TUNs and one UDP port, in the clear between
+//! pods of a node and sealed between nodes.
 //!
 //! ```text
-//!   pod netns          data thread (overlay)                              another node
+//!   pod netns          a worker of the overlay                            another node
 //!   ┌──────┐  vnet_hdr ┌────────────────────────────────────────┐  UDP    ┌─────────┐
 //!   │ eth0 │◀─────────▶│ forwarding ─▶ gso split ─▶ seal ───────┼────────▶│         │
 //!   └──────┘  ≤ 64 KiB │  ▲                                     │ SEGMENT │ overlay │
@@ -28,7 +28,7 @@
 //! | `pmtu`, `mss` | path MTU discovery, TCP MSS clamping | no |
 //! | [`podnet`] | namespaces, TUNs, addresses, routes, and their repair | rtnetlink, ioctl |
 //! | [`listening`] | listening sockets and open connections | sock_diag |
-//! | [`overlay`] | the data thread | mio |
+//! | [`overlay`] | the process, its workers, and the agent's handle | mio |
 //! | [`names`] | the DNS server for a node's pods | mio |
 //! | [`nft`] | the host's firewall: egress NAT, published ports | nf_tables |
 //! | `conntrack` | removal of stale UDP entries | ctnetlink |
@@ -43,6 +43,8 @@
 //!   `a_wrong_flock_key_gets_silence`.
 //! - A data packet is accepted once, and only authentic ones move the window:
 //!   `data_is_accepted_once`, `replay::tests::behaves_like_a_set`.
+//! - No nonce is used twice, by any worker or process: `session::tests::no_counter_is_used_twice`.
+//! - A flow's packets stay in order: `tests/it/overlay/workers.rs`.
 //! - Splitting and joining large packets are inverse, whatever a peer claims:
 //!   `split_and_join_are_inverse`, `a_peers_metadata_is_validated`.
 //! - A path with a smaller MTU than the pods' carries all their traffic at full speed:
@@ -76,6 +78,7 @@ mod gso;
 pub mod ipam;
 pub mod keys;
 pub mod listening;
+mod lock;
 mod mss;
 pub mod names;
 pub mod neighbours;
@@ -87,7 +90,9 @@ pub mod policy;
 pub mod probe;
 pub mod service;
 mod session;
+mod shared_values;
 pub mod sites;
+mod status;
 mod sys;
 mod wire;
 

@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -138,6 +138,15 @@ pub struct InUse {
     pub by: String,
 }
 
+/// The inodes of the overlay's sockets that only send.
+static IGNORED: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+
+/// Says that these sockets receive nothing, so that their ports can still be published.
+pub(crate) fn ignore<'a>(sockets: impl Iterator<Item = &'a OwnedFd>) {
+    let inodes = sockets.filter_map(|socket| rustix::fs::fstat(socket).ok()).map(|it| it.st_ino);
+    crate::lock::lock(&IGNORED).extend(inodes);
+}
+
 /// Returns those of `ports` that host programs use.
 #[must_use]
 pub fn in_use(ports: &[PortMapping]) -> Vec<InUse> {
@@ -147,7 +156,8 @@ pub fn in_use(ports: &[PortMapping]) -> Vec<InUse> {
         if wanted.is_empty() {
             continue;
         }
-        for socket in sockets(tcp, 1 << state) {
+        let is_ignored = |socket: &Socket| crate::lock::lock(&IGNORED).contains(&socket.inode);
+        for socket in sockets(tcp, 1 << state).into_iter().filter(|it| !is_ignored(it)) {
             let (ip, port) = socket.local;
             let clashes = |wanted: &&&PortMapping| {
                 let apart = match (ip, wanted.address) {

@@ -1,7 +1,7 @@
 //! The DNS server for pods. It listens at their gateway address and, as in Docker, at 127.0.0.11.
 //!
 //! ```text
-//!   pod ──:53──▶ data thread ──▶ namespace of its own ──▶ server ──▶ directory (apps, replicas)
+//!   pod ──:53──▶ a worker ─────▶ namespace of its own ──▶ server ──▶ directory (apps, replicas)
 //!                                                            └─────▶ forwarder ──▶ upstreams
 //! ```
 //!
@@ -22,7 +22,12 @@
 //! A name of two or three labels that matches no app is forwarded, because a namespace may have the
 //! name of a top-level domain.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+
+use abi::resolv::ResolvConf;
+
+use crate::lock::lock;
 
 mod backlog;
 mod connections;
@@ -30,26 +35,42 @@ pub mod directory;
 mod forward;
 pub(crate) mod fuzz;
 pub mod lookup;
-mod resolvers;
 mod server;
 mod sites;
+mod update;
 
 pub use directory::Directory;
-pub use server::{Server, Stats};
+pub use server::Stats;
+pub(crate) use server::{LIMITS, Server, open};
 pub use sites::{RemoteApp, SiteNames};
+pub(crate) use update::DirectoryUpdate;
 
-/// The latest directory, written by the agent and read by the DNS server.
+/// The latest directory. The agent has one, and the overlay process a copy for the DNS server.
 #[derive(Debug, Default)]
-pub struct SharedDirectory(Mutex<Arc<Directory>>);
+pub struct SharedDirectory {
+    directory: Mutex<Arc<Directory>>,
+    /// Pods use the same servers and search domains as their node.
+    resolvers: Mutex<Arc<ResolvConf>>,
+}
 
 impl SharedDirectory {
     /// Changes the directory in place, or a copy of it while a reader holds the snapshot.
     pub fn update(&self, change: impl FnOnce(&mut Directory)) {
-        change(Arc::make_mut(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner)));
+        change(Arc::make_mut(&mut lock(&self.directory)));
     }
 
     /// The current snapshot.
     pub fn get(&self) -> Arc<Directory> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.directory).clone()
+    }
+
+    /// Without a server it asks localhost, like libc.
+    pub(crate) fn set_resolvers(&self, mut servers: Vec<SocketAddr>, search: Vec<String>) {
+        servers.extend(servers.is_empty().then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, 53))));
+        *lock(&self.resolvers) = Arc::new(ResolvConf { servers, search, ..ResolvConf::default() });
+    }
+
+    fn resolvers(&self) -> Arc<ResolvConf> {
+        lock(&self.resolvers).clone()
     }
 }

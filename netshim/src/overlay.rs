@@ -1,281 +1,365 @@
-//! The overlay's public interface: starts the data thread and sends it commands.
+//! The overlay: a process without privileges that carries the pods' packets and outlives the agent,
+//! and the agent's handle for it.
+//!
+//! ```text
+//!   agent                                  overlay process
+//!   Overlay ─▶ desired ─▶ supervisor ════▶ process ─▶ tables ─snapshots─▶ workers ─▶ engine
+//!      ▲                  Unix socket: commands, descriptors, news           │
+//!      └──────────────── status: shared memory with counters and the lease ◀─┘
+//! ```
+//!
+//! The agent opens every descriptor, and both keep a copy. So the kernel's queues hold the packets
+//! while either restarts. No method here waits for the process.
 
 use std::fs::File;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::fd::OwnedFd;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use std::time::Instant;
 
-use compact::{BTreeMap, BTreeSet, Sort as _};
-use crossbeam_channel::{Receiver, Sender, TrySendError};
-use limits::{Limit, Reading};
-use mio::{Poll, Waker};
+use compact::{BTreeMap, BTreeSet};
+use rustix::event::{EventfdFlags, eventfd};
 
-use crate::addr::{Prefix4, Prefix6, Range4};
-use crate::counters::{Counters, Stats};
-use crate::forwarding::{self, OwnPrefixes, Path, Pods, Routes};
-use crate::gauges::LIMITS;
+use crate::addr::{Prefix4, Prefix6};
+use crate::forwarding::{OwnPrefixes, Pods};
 use crate::ipam::PodAddr;
-use crate::keys::{Psk, PublicKey, SecretKey};
+use crate::keys::PublicKey;
+use crate::lock::lock;
+use crate::names::{self, SharedDirectory};
 use crate::pmtu::PathState;
 use crate::policy::Rules;
 use crate::service::{Table, TableUpdate};
-use crate::session::PEERS_MAX;
-use crate::session::{Identity, Sessions};
 pub use crate::session::{Nat, PathSignal};
-use crate::{Error, conntrack, podnet, sys};
+use crate::status::Status;
+use crate::{Error, listening, podnet, sys};
 
+mod config;
 mod contention;
+mod data_plane;
 mod descriptors;
+mod desired;
 mod engine;
 mod fair_queue;
 mod flow_file;
+mod in_process;
 mod links;
-mod thread;
+mod process;
+mod protocol;
+mod readings;
+mod sockets;
+mod supervisor;
+mod tables;
 mod turns;
+mod worker;
 
-use engine::Engine;
+pub use config::{Config, Gso, Peer, RejectedPeer, workers_for};
+use desired::Desired;
 pub(crate) use engine::fuzz;
+pub use in_process::InProcess;
 pub use links::{LinkPeer, Links, MESSAGE_BYTES_MAX, OnMessage};
-use thread::{DataThread, Parts, SystemRng};
+pub use process::{ExitSignal, serve};
+use protocol::{Command, Fds, Slot};
+use supervisor::Supervisor;
+pub use supervisor::{Launcher, Process};
 
-/// The overlay's settings.
-#[derive(Clone)]
-pub struct Config {
-    /// The UDP address to bind; port 0 picks one, see [`Overlay::local_addr`].
-    pub bind: SocketAddr,
-    /// This machine's own address, which pods may not reach.
-    pub machine: IpAddr,
-    pub static_key: SecretKey,
-    pub psk: Psk,
-    /// Must increase with every start (a generation on disk, or the wall clock in ms), so that
-    /// replayed handshakes are rejected. If it decreases, peers reject this node for up to three
-    /// minutes.
-    pub boot: u64,
-    /// Largest packet of pods, in bytes; the same in [`crate::podnet::PodConfig`].
-    pub mtu: u16,
-    /// The flock's IPv4 range.
-    pub range4: Range4,
-    /// This node's IPv4 prefix, if it has one already; see [`Overlay::set_prefixes`].
-    pub prefix4: Option<Prefix4>,
-    /// This node's IPv6 prefix.
-    pub prefix6: Prefix6,
-    /// The flock's IPv6 prefix.
-    pub overlay6: Prefix6,
-    /// Whether pods may send to addresses outside of the overlay, through the host's interface
-    /// (which must forward and masquerade).
-    pub egress: bool,
-    /// Whether to use UDP segmentation offload. `Auto` probes; `Off` is the kill switch.
-    pub gso: Gso,
+/// IPv6's minimum MTU, which applies to pods and to the path between nodes.
+pub const LINK_MTU_MIN: u16 = 1_280;
+/// The pods' MTU without a setting. It fits a link of 1,500 bytes, and 0.5 accepts no more.
+pub const MTU_DEFAULT: u16 = 1_400;
+/// A datagram must fit a batch.
+pub const MTU_MAX: u16 = 9_900;
+/// The process exits when the agent has not [renewed](Overlay::renew) its lease for this long. Its
+/// policies, backends and peers may be outdated by then.
+pub const EXIT_AFTER_US: u64 = 60_000_000;
+const STACK_BYTES: usize = 512 << 10;
+
+/// What an overlay needs of its machine.
+pub struct Host {
+    pub launcher: Box<dyn Launcher>,
+    /// It names the agent's executable. A process of another one is replaced.
+    pub build: String,
+    /// Keeps the connections to services for the next process. Ideally it is on tmpfs.
+    pub flows: Option<File>,
 }
 
-/// Use of UDP_SEGMENT and UDP_GRO on the underlay socket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gso {
-    /// Use offloads if the kernel supports them, and stop when a send with them fails.
-    Auto,
-    Off,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
-    /// The node's name; unique.
-    pub name: String,
-    /// Its key from the node record; a session is bound to it.
-    pub public_key: PublicKey,
-    /// Where its overlay listens.
-    pub endpoint: SocketAddr,
-    /// Its machine's own address, which pods may not reach.
-    pub machine: IpAddr,
-    pub nat: Nat,
-    /// Its IPv4 prefix: the only IPv4 sources accepted from it.
-    pub prefix4: Option<Prefix4>,
-    /// Its IPv6 prefix: the only IPv6 sources accepted from it.
-    pub prefix6: Prefix6,
-}
-
-/// A peer that [`Overlay::set_peers`] left out.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RejectedPeer {
-    pub name: String,
-    pub why: &'static str,
-}
-
-/// A running overlay: one data thread. Dropping it ends the thread and closes its fds; TUNs and
-/// pods stay.
+/// The agent's handle. Dropping it leaves the process running.
 pub struct Overlay {
     local_addr: SocketAddr,
-    /// Boxed, because the channel commits memory for its whole capacity.
-    commands: Sender<Box<Command>>,
-    waker: Arc<Waker>,
-    closed: Receiver<OwnedFd>,
-    counters: Arc<Counters>,
-    shared: Arc<SharedStatus>,
-    list: Mutex<RouteInputs>,
-    /// The calls of [`Overlay::limits`].
-    readings: AtomicU64,
-    thread: Option<JoinHandle<()>>,
-}
-
-/// A command for the data thread.
-enum Command {
-    Peers { peers: Vec<Peer>, own: OwnPrefixes },
-    AddPod { addr: PodAddr, tun: OwnedFd, offload: bool },
-    RemovePod(IpAddr),
-    Host { tun: OwnedFd, offload: bool },
-    Names { tun: OwnedFd, offload: bool },
-    Services(Box<Table>),
-    ServicesUpdate(Box<TableUpdate>),
-    Rules(Box<Rules>),
-    Flows(File),
-    ConntrackMax(u32),
-    Ping(PublicKey),
-    Sites(Box<crate::sites::Table>),
-    // The node's end of the socket pair to its links.
-    Gateway(OwnedFd),
-    // The next three are for the links' thread.
-    Border { range4: Range4, on_message: OnMessage },
-    LinkPeers(Vec<LinkPeer>),
-    Message(PublicKey, Vec<u8>),
-    Stop,
-}
-
-/// The status that the data thread publishes, besides counters.
-struct SharedStatus {
-    gso: AtomicBool,
-    sessions: AtomicU64,
-    /// The endpoints of peers with an established session.
-    up: Mutex<Vec<SocketAddr>>,
-    /// The paths with a smaller MTU than the pods'.
-    narrow: Mutex<BTreeMap<SocketAddr, PathState>>,
-    /// At most one of each kind for a peer.
-    signals: Mutex<BTreeSet<(PublicKey, PathSignal)>>,
-    /// The peers that have answered a ping.
-    answered: Mutex<BTreeSet<PublicKey>>,
-}
-
-/// The inputs of the routing table, kept because peers and own prefixes change separately.
-struct RouteInputs {
-    own: OwnPrefixes,
     public_key: PublicKey,
-    peers: Vec<Peer>,
+    workers: u8,
+    has_gso: bool,
+    shared: Arc<Shared>,
+    /// Until [`Overlay::commit`].
+    waiting: Mutex<Option<Waiting>>,
+    thread: Mutex<Option<JoinHandle<Option<Process>>>>,
+    /// The process ends with this handle.
+    owns_process: bool,
+    /// The calls of [`Overlay::limits`], and the host's conntrack table: its entries and its size.
+    readings: AtomicU64,
+    conntrack: Mutex<(u32, u32)>,
+}
+
+struct Waiting {
+    supervisor: Supervisor,
+    /// The descriptors of an earlier agent's process that this agent has not asked for yet.
+    inherited: BTreeMap<Slot, Fds>,
+}
+
+/// What the handle shares with its supervisor thread.
+struct Shared {
+    desired: Mutex<Desired>,
+    news: Mutex<Inbox>,
+    status: Status,
+    waker: OwnedFd,
+    is_stopped: AtomicBool,
+}
+
+/// What the process has reported.
+#[derive(Default)]
+struct Inbox {
+    /// The endpoints of peers with an established session.
+    up: Vec<SocketAddr>,
+    /// The paths with a smaller MTU than the pods'.
+    narrow: BTreeMap<SocketAddr, PathState>,
+    /// At most one of each kind for a peer.
+    signals: BTreeSet<(PublicKey, PathSignal)>,
+    /// The peers that have answered a ping.
+    answered: BTreeSet<PublicKey>,
+    on_message: Option<OnMessage>,
+    /// Why no process runs.
+    failure: Option<String>,
+    /// Why the last one has ended, until the agent takes it.
+    exit: Option<String>,
+}
+
+impl Inbox {
+    fn fail(&mut self, error: &io::Error) {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof, WouldBlock};
+        let why = match error.kind() {
+            UnexpectedEof | BrokenPipe | ConnectionReset => "it has exited".to_owned(),
+            TimedOut | WouldBlock => "it did not answer for 6 s".to_owned(),
+            _ => error.to_string(),
+        };
+        (self.up, self.failure, self.exit) = (Vec::new(), Some(why.clone()), Some(why));
+    }
+}
+
+impl Shared {
+    fn change<T>(&self, change: impl FnOnce(&mut Desired) -> T) -> T {
+        let result = change(&mut lock(&self.desired));
+        self.wake();
+        result
+    }
+
+    fn wake(&self) {
+        let _ = rustix::io::write(&self.waker, &1_u64.to_ne_bytes());
+    }
 }
 
 impl Overlay {
-    /// Binds the socket and starts the data thread.
+    /// Binds the sockets, or takes those of a running process. That keeps its tables until
+    /// [`Overlay::commit`], because a new agent's are incomplete at first.
     ///
     /// # Errors
     /// [`Error::Bind`], [`Error::Thread`] or [`Error::Config`].
-    pub fn spawn(config: Config) -> Result<Self, Error> {
-        let own = check(&config)?;
-        let (udp, gso) = open_socket(&config)?;
-        let bind_error = |errno| Error::Bind { addr: config.bind, errno };
-        let local_addr = udp.local_addr().map_err(bind_error)?;
-        let thread_error = |op| move |errno| Error::Thread { op, errno };
-        let poll = Poll::new().map_err(thread_error("create an epoll instance"))?;
-        let waker = Arc::new(thread::waker(&poll).map_err(thread_error("create an eventfd"))?);
-        let (commands, inbox) = crossbeam_channel::bounded(COMMANDS_MAX);
-        let (graveyard, closed) = crossbeam_channel::bounded(COMMANDS_MAX);
-        let counters = Arc::new(Counters::default());
-        let shared = Arc::new(SharedStatus {
-            gso: AtomicBool::new(gso),
-            sessions: AtomicU64::new(0),
-            up: Mutex::default(),
-            narrow: Mutex::default(),
-            signals: Mutex::default(),
-            answered: Mutex::default(),
-        });
-
-        let public_key = config.static_key.public_key();
-        let identity =
-            Identity { key: config.static_key, psk: config.psk, boot: config.boot, aes: has_aes() };
-        let mut rng = SystemRng::new();
-        let sessions = Sessions::new(identity, 0, &mut rng);
-        let path = Path {
-            routes: Routes::new(own, &[]),
-            pods: Pods::default(),
-            host: false,
-            names: false,
-            mtu: config.mtu,
+    pub fn open(config: Config, host: Host) -> Result<Self, Error> {
+        let (own, Host { mut launcher, build, flows }) = (config.own_prefixes()?, host);
+        let failed = |op| move |errno| Error::Thread { op, errno };
+        let id = format!("{build} {}", config.digest());
+        let (mut earlier, mut inherited) = (None, BTreeMap::new());
+        if let Some(process) = launcher.connect() {
+            match process.describe() {
+                Ok((own, held)) => (earlier, inherited) = (Some((process, own == id)), held),
+                Err(_) => (process.kill)(),
+            }
+        }
+        let sockets = match inherited.remove(&Slot::Sockets).filter(|it| sockets::fit(it, &config))
+        {
+            Some(sockets) => sockets,
+            None => {
+                earlier.take().into_iter().for_each(|(process, _)| process.end());
+                sockets::open(&config, true)?.into()
+            }
         };
-        let memory_bytes = sys::memory_bytes();
-        let engine = Engine::new(path, sessions, counters.clone(), rng, memory_bytes);
-        let queue_bytes = engine::queue_bytes_max(memory_bytes);
-        counters.limit(Limit::ReceiveQueue).set_max(queue_bytes as u64);
-        let data = DataThread::new(Parts {
-            poll,
-            udp,
-            engine,
-            commands: inbox,
-            closed: graveyard,
-            turns: turns::Turns::new(queue_bytes),
+        listening::ignore(sockets::of_lanes(&sockets));
+        let is_same = earlier.as_ref().is_some_and(|(_, is_same)| *is_same);
+        let file = inherited.remove(&Slot::Status).filter(|_| is_same);
+        let file = file.and_then(|fds| fds.first()?.try_clone().ok()).map(File::from);
+        let file = file.map_or_else(Status::create, Ok).map_err(failed("create shared memory"))?;
+        let status = Status::map(&file).map_err(failed("map shared memory"))?;
+        status.exit_at_us.store(sys::monotonic_us() + EXIT_AFTER_US, Relaxed);
+        let waker = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
+        let waker = waker.map_err(io::Error::from).map_err(failed("create an eventfd"))?;
+        let mut desired = Desired::new(own, config.mtu, sys::monotonic_us());
+        desired.hold(Slot::Status, Fds::from([file.into()]));
+        desired.hold(Slot::Sockets, sockets.clone());
+        inherited.remove(&Slot::Links).into_iter().for_each(|fds| desired.hold(Slot::Links, fds));
+        let (news, is_stopped) = Default::default();
+        let shared = Arc::new(Shared { desired: desired.into(), news, status, waker, is_stopped });
+        Ok(Self {
+            local_addr: sockets::address(&sockets).unwrap_or(config.bind),
+            public_key: config.static_key.public_key(),
+            workers: config.workers,
+            has_gso: config.gso == Gso::Auto && sockets::has_gso(&sockets),
             shared: shared.clone(),
+            waiting: Mutex::new(Some(Waiting {
+                supervisor: Supervisor {
+                    shared,
+                    launcher,
+                    id,
+                    config: config.relative_to_now(),
+                    flows,
+                    earlier,
+                    began: Instant::now(),
+                },
+                inherited,
+            })),
+            thread: Mutex::default(),
+            owns_process: false,
+            readings: AtomicU64::new(0),
+            conntrack: Mutex::default(),
         })
-        .map_err(thread_error("add the overlay's UDP socket to epoll"))?;
-        let thread = std::thread::Builder::new()
-            .name("overlay".into())
-            .spawn(move || data.run())
-            .map_err(thread_error("start"))?;
-        let list = Mutex::new(RouteInputs { own, public_key, peers: Vec::new() });
-        let (thread, readings) = (Some(thread), AtomicU64::new(0));
-        Ok(Self { local_addr, commands, waker, closed, counters, shared, list, readings, thread })
+    }
+
+    /// Runs an overlay on threads of this process, which need no lease and end with the handle.
+    ///
+    /// # Errors
+    /// As [`Overlay::open`].
+    pub fn spawn(config: Config, flows: Option<File>) -> Result<Self, Error> {
+        let launcher = Box::new(InProcess::default());
+        let mut overlay = Self::open(config, Host { launcher, build: String::new(), flows })?;
+        overlay.owns_process = true;
+        overlay.shared.status.fence_at_us.store(u64::MAX, Relaxed);
+        overlay.shared.status.exit_at_us.store(u64::MAX >> 16, Relaxed);
+        overlay.commit().map(|()| overlay)
+    }
+
+    /// Gives the process all that has been set so far in place of what it has, and from then on
+    /// each change. A process is started or replaced as needed. Further calls do nothing.
+    ///
+    /// # Errors
+    /// [`Error::Thread`].
+    pub fn commit(&self) -> Result<(), Error> {
+        let Some(Waiting { supervisor, .. }) = lock(&self.waiting).take() else { return Ok(()) };
+        let thread = std::thread::Builder::new().name("overlay".into()).stack_size(STACK_BYTES);
+        let thread = thread.spawn(move || supervisor.run());
+        *lock(&self.thread) = Some(thread.map_err(|errno| Error::Thread { op: "start", errno })?);
+        Ok(())
+    }
+
+    /// Says that the agent is at work. Unless it says so again, pods that must not run twice lose
+    /// their network after `fence_after_us`, and the process exits after [`EXIT_AFTER_US`].
+    pub fn renew(&self, fence_after_us: u64) {
+        let (now_us, status) = (sys::monotonic_us(), &self.shared.status);
+        status.fence_at_us.store(now_us.saturating_add(fence_after_us), Relaxed);
+        status.exit_at_us.store(now_us + EXIT_AFTER_US, Relaxed);
+    }
+
+    /// Why a process has ended since the last call, and why none runs now.
+    pub fn take_failure(&self) -> (Option<String>, Option<String>) {
+        let mut news = lock(&self.shared.news);
+        (news.exit.take(), news.failure.clone())
     }
 
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
+    /// Whether a TUN should be able to have several queues.
+    pub fn has_workers(&self) -> bool {
+        self.workers > 1
+    }
+
+    /// The MTU for new pods.
+    pub fn mtu(&self) -> u16 {
+        lock(&self.shared.desired).mtu()
+    }
+
+    /// Sets that. Paths that are narrower get smaller segments, and running pods keep theirs.
+    ///
+    /// # Errors
+    /// [`Error::Config`].
+    pub fn set_mtu(&self, mtu: u16) -> Result<(), Error> {
+        config::check_mtu(mtu).map(|()| self.shared.change(|desired| desired.set_mtu(mtu)))
+    }
+
     /// Replaces the list of peers. Sessions continue if a peer's key and endpoint are unchanged.
     /// Returns the rejected peers: those with a duplicate or invalid prefix, with our own key, or
     /// beyond `PEERS_MAX`. Of two with the same prefix or key, the lower name is kept.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], [`Error::Full`].
-    pub fn set_peers(&self, peers: Vec<Peer>) -> Result<Vec<RejectedPeer>, Error> {
-        let mut list = self.list();
-        let (peers, refused) = admit(peers, &list);
-        list.peers = peers;
-        self.send_list(&list)?;
-        Ok(refused)
+    pub fn set_peers(&self, peers: Vec<Peer>) -> Vec<RejectedPeer> {
+        self.shared.change(|desired| {
+            let (peers, refused) = config::admit(peers, &desired.own, self.public_key);
+            desired.set_routes(peers.into(), desired.own);
+            refused
+        })
     }
 
     /// Changes this node's prefixes (a claim became usable, or was lost).
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], [`Error::Full`].
-    pub fn set_prefixes(&self, prefix4: Option<Prefix4>, prefix6: Prefix6) -> Result<(), Error> {
-        let mut list = self.list();
-        list.own = OwnPrefixes { prefix4, prefix6, ..list.own };
-        self.send_list(&list)
+    pub fn set_prefixes(&self, prefix4: Option<Prefix4>, prefix6: Prefix6) {
+        self.change_own(&|own| OwnPrefixes { prefix4, prefix6, ..own });
     }
 
-    /// Connects a pod, replacing any with the same addresses. `tun` becomes non-blocking, and so do
-    /// its duplicates.
+    /// Allows or forbids egress. Allow it only once the firewall keeps pods from reaching the host
+    /// itself.
+    pub fn set_egress(&self, egress: bool) {
+        // The firewall's rules have loaded the kernel's module.
+        self.read_conntrack();
+        self.change_own(&|own| OwnPrefixes { egress, ..own });
+    }
+
+    fn change_own(&self, change: &dyn Fn(OwnPrefixes) -> OwnPrefixes) {
+        self.shared.change(|it| it.set_routes(it.peers.clone(), change(it.own)));
+    }
+
+    /// The descriptors that the process of an earlier agent holds for this.
+    fn inherit(&self, slot: Slot) -> Option<Fds> {
+        lock(&self.waiting).as_mut()?.inherited.remove(&slot)
+    }
+
+    fn release(&self, is_meant: &dyn Fn(Slot) -> bool) {
+        // They are closed after the lock is released.
+        drop(self.shared.change(|desired| desired.release(is_meant)));
+    }
+
+    /// Connects a pod, replacing any with the same address. `tun` becomes non-blocking, and so do
+    /// its duplicates. A pod that `is_exclusive` must not run twice; see [`Overlay::renew`].
     ///
     /// # Errors
     /// [`Error::Config`] if the addresses do not belong together (see
-    /// [`crate::ipam::PodAddresses`]), [`Error::Tun`] if `tun` is no TUN, [`Error::Full`],
-    /// [`Error::Stopped`].
-    pub fn add_pod(&self, ip4: Ipv4Addr, ip6: Ipv6Addr, tun: OwnedFd) -> Result<(), Error> {
-        let addr = PodAddr { ip4, ip6 };
+    /// [`crate::ipam::PodAddresses`]), [`Error::Tun`] if `tun` is no TUN.
+    pub fn add_pod(&self, addr: PodAddr, tun: OwnedFd, is_exclusive: bool) -> Result<(), Error> {
         if Pods::id(addr).is_none() {
             return Err(Error::Config {
                 field: "pod address",
                 why: "a pod's IPv4 and IPv6 addresses must end in the same byte, from 2 to 254",
             });
         }
-        let offload = podnet::adopt(&tun)?;
-        self.send(Command::AddPod { addr, tun, offload })
+        let inherited = self.inherit(Slot::Pod(addr));
+        let (queues, mtu) = podnet::queues(tun, inherited.as_deref(), self.workers)?;
+        self.remove_pod(addr.ip4);
+        self.shared.change(|desired| desired.add_pod(addr, queues.into(), mtu, is_exclusive));
+        Ok(())
     }
 
-    /// Disconnects a pod, named by either address. Packets to it are answered with ICMP unreachable
-    /// from then on.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], [`Error::Full`].
-    pub fn remove_pod(&self, ip: impl Into<IpAddr>) -> Result<(), Error> {
-        self.send(Command::RemovePod(ip.into()))
+    /// Disconnects a pod. Packets to it are answered with ICMP unreachable from then on.
+    pub fn remove_pod(&self, ip4: Ipv4Addr) {
+        let number = |ip: Ipv4Addr| ip.octets()[3];
+        let is_meant = |slot| matches!(slot, Slot::Pod(addr) if number(addr.ip4) == number(ip4));
+        self.release(&is_meant);
+    }
+
+    /// Whether it has the host's interface, perhaps from an earlier agent, and that still exists.
+    pub fn has_host(&self) -> bool {
+        let inherited = self.inherit(Slot::Host);
+        if let Some(tun) = inherited.as_ref().and_then(|fds| fds.first()?.try_clone().ok()) {
+            let _ = self.hold_host(tun, inherited.as_deref());
+        }
+        let queues = lock(&self.shared.desired).held(Slot::Host).cloned();
+        let info = queues.and_then(|queues| sys::tun_info(queues.first()?.as_fd()).ok());
+        info.is_some_and(|info| info.name == podnet::HOST_INTERFACE)
     }
 
     /// Connects the host's interface made by [`crate::podnet::host`].
@@ -283,84 +367,103 @@ impl Overlay {
     /// # Errors
     /// As [`Overlay::add_pod`].
     pub fn set_host(&self, tun: OwnedFd) -> Result<(), Error> {
-        let offload = podnet::adopt(&tun)?;
-        self.send(Command::Host { tun, offload })
+        self.hold_host(tun, None)
     }
 
-    /// Connects the DNS server's namespace, which gets the packets that pods send to port 53 of
-    /// their gateway.
+    fn hold_host(&self, tun: OwnedFd, inherited: Option<&[OwnedFd]>) -> Result<(), Error> {
+        let (queues, _) = podnet::queues(tun, inherited, self.workers)?;
+        self.shared.change(|desired| desired.hold(Slot::Host, queues.into()));
+        Ok(())
+    }
+
+    /// Answers DNS queries at these addresses, which are the gateway's, and at 127.0.0.11.
     ///
     /// # Errors
-    /// As [`Overlay::add_pod`].
-    pub fn set_names(&self, tun: OwnedFd) -> Result<(), Error> {
-        let offload = podnet::adopt(&tun)?;
-        self.send(Command::Names { tun, offload })
+    /// As [`podnet::create`]; [`Error::Bind`].
+    pub fn serve_names(&self, ip4: Ipv4Addr, ip6: Ipv6Addr) -> Result<(), Error> {
+        self.release(&|slot| matches!(slot, Slot::Names(other) if other != ip4));
+        let slot = Slot::Names(ip4);
+        if lock(&self.shared.desired).held(slot).is_none() {
+            let fds =
+                self.inherit(slot).map_or_else(|| names::open(ip4, ip6).map(Fds::from), Ok)?;
+            self.shared.change(|desired| desired.hold(slot, fds));
+        }
+        Ok(())
+    }
+
+    /// Passes on a change of the names: of these apps, or with `None` of anything.
+    pub fn update_names(
+        &self,
+        directory: &Arc<SharedDirectory>,
+        apps: Option<&BTreeSet<(String, String)>>,
+    ) {
+        self.shared.change(|desired| desired.update_directory(directory, apps));
     }
 
     /// Replaces the services and published ports. Established connections to removed replicas are
     /// reset.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], [`Error::Full`].
-    pub fn set_services(&self, table: Table) -> Result<(), Error> {
-        self.send(Command::Services(Box::new(table)))
+    pub fn set_services(&self, changed: Table) {
+        let update = TableUpdate { changed, removed: Vec::new() };
+        self.shared.change(|desired| desired.update_services(update, true));
     }
 
     /// Like [`Overlay::set_services`], for a change of some services.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], [`Error::Full`].
-    pub fn update_services(&self, update: TableUpdate) -> Result<(), Error> {
-        self.send(Command::ServicesUpdate(Box::new(update)))
+    pub fn update_services(&self, update: TableUpdate) {
+        self.shared.change(|desired| desired.update_services(update, false));
     }
 
     /// Replaces the network policy. Established connections continue.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], [`Error::Full`].
-    pub fn set_rules(&self, rules: Rules) -> Result<(), Error> {
-        self.send(Command::Rules(Box::new(rules)))
+    pub fn set_rules(&self, rules: Rules) {
+        self.shared.change(|desired| desired.set_rules(rules));
     }
 
     /// Replaces the routes and rules for other sites. Connections to removed replicas are reset.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], [`Error::Full`].
-    pub fn set_sites(&self, table: crate::sites::Table) -> Result<(), Error> {
-        self.send(Command::Sites(Box::new(table)))
+    pub fn set_sites(&self, table: crate::sites::Table) {
+        self.shared.change(|desired| desired.set_sites(table));
+    }
+
+    /// Waits until the workers have all changes so far, or for some seconds. It is for tests.
+    #[doc(hidden)]
+    pub fn settle(&self) {
+        let (number, began) = (self.shared.change(Desired::check), Instant::now());
+        while lock(&self.waiting).is_none()
+            && self.shared.status.checks.load(Relaxed) < number
+            && began.elapsed().as_secs() < 10
+        {
+            std::thread::sleep(std::time::Duration::from_micros(200));
+        }
+    }
+
+    fn peer_list(&self) -> Arc<[Peer]> {
+        lock(&self.shared.desired).peers.clone()
     }
 
     /// Each peer and whether it has a session. Sessions are opened on demand.
     pub fn peers(&self) -> Vec<(Peer, bool)> {
-        // The list stays consistent even if a holder panicked.
-        let up = self.shared.up.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
-        let peers = self.list().peers.clone();
-        peers.into_iter().map(|peer| (peer.clone(), up.contains(&peer.endpoint))).collect()
+        let up = lock(&self.shared.news).up.clone();
+        self.peer_list().iter().map(|peer| (peer.clone(), up.contains(&peer.endpoint))).collect()
     }
 
     /// Probes a peer's port. The answer is in [`Overlay::signals`].
     pub fn ping(&self, name: &str) {
-        // A probe that cannot be sent counts as lost.
-        let _ = self.key_of(name).map(|key| self.send(Command::Ping(key)));
+        self.key_of(name).inspect(|key| self.shared.change(|it| it.push(Command::Ping(*key))));
     }
 
     /// Whether a peer has answered a ping since the last call.
     pub fn take_answer(&self, name: &str) -> bool {
-        let key = self.key_of(name);
-        self.shared.answered.lock().is_ok_and(|mut all| key.is_some_and(|key| all.remove(&key)))
+        self.key_of(name).is_some_and(|key| lock(&self.shared.news).answered.remove(&key))
     }
 
     fn key_of(&self, name: &str) -> Option<PublicKey> {
-        self.list().peers.iter().find(|peer| peer.name == name).map(|it| it.public_key)
+        self.peer_list().iter().find(|peer| peer.name == name).map(|it| it.public_key)
     }
 
     /// Takes the news about the paths to peers.
     pub fn signals(&self) -> Vec<(String, PathSignal)> {
-        let signals = self.shared.signals.lock();
-        let signals = signals.map(|mut all| std::mem::take(&mut *all)).unwrap_or_default();
+        let signals = std::mem::take(&mut lock(&self.shared.news).signals);
         let named = |(key, signal)| {
-            let list = self.list();
-            Some((list.peers.iter().find(|peer| peer.public_key == key)?.name.clone(), signal))
+            let peers = self.peer_list();
+            Some((peers.iter().find(|peer| peer.public_key == key)?.name.clone(), signal))
         };
         signals.into_iter().filter_map(named).collect()
     }
@@ -368,240 +471,34 @@ impl Overlay {
     /// The peers whose path MTU is below the pods' MTU, with that MTU; `None` if it is even below
     /// [`LINK_MTU_MIN`]. Pod traffic still passes, in smaller segments and pieces.
     pub fn narrow_paths(&self) -> Vec<(String, Option<u16>)> {
-        // The list stays consistent even if a holder panicked.
-        let narrow = self.shared.narrow.lock();
-        let narrow = narrow.unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let narrow = lock(&self.shared.news).narrow.clone();
         if narrow.is_empty() {
             return Vec::new();
         }
-        let list = self.list();
-        let known = list.peers.iter().filter_map(|peer| {
+        let peers = self.peer_list();
+        let known = peers.iter().filter_map(|peer| {
             let headers = if peer.endpoint.is_ipv4() { 28 } else { 48 };
             let mtu = match narrow.get(&peer.endpoint)? {
                 PathState::Full => return None,
-                // A datagram has less than 64 KiB.
-                PathState::Narrow(size) => Some((size + headers) as u16),
+                PathState::Narrow(size) => Some(u16::try_from(*size).ok()?.saturating_add(headers)),
                 PathState::TooNarrow => None,
             };
             Some((peer.name.clone(), mtu))
         });
         known.collect()
     }
-
-    /// Persists service connections in a file, ideally on tmpfs, and restores those in it, so that
-    /// they survive an agent restart.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], [`Error::Full`].
-    pub fn persist_flows(&self, file: File) -> Result<(), Error> {
-        self.send(Command::Flows(file))
-    }
-
-    /// Allows or forbids egress. Allow it only once the firewall keeps pods from reaching the host
-    /// itself.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`], [`Error::Full`].
-    pub fn set_egress(&self, egress: bool) -> Result<(), Error> {
-        // The firewall's rules have loaded the kernel's module.
-        self.read_conntrack();
-        let mut list = self.list();
-        list.own.egress = egress;
-        self.send_list(&list)
-    }
-
-    /// The counters so far. Cheap; from any thread.
-    pub fn stats(&self) -> Stats {
-        self.collect();
-        let mut stats = self.counters.snapshot();
-        stats.sessions = self.shared.sessions.load(Relaxed);
-        stats.gso = self.shared.gso.load(Relaxed);
-        stats
-    }
-
-    /// How full each limit is, and who has last run into it.
-    pub fn limits(&self) -> Vec<Reading> {
-        if self.readings.fetch_add(1, Relaxed).is_multiple_of(CONNTRACK_EVERY) {
-            self.read_conntrack();
-        }
-        LIMITS.into_iter().map(|limit| self.counters.limit(limit).reading(limit)).collect()
-    }
-
-    /// It also tells the data thread of a new size.
-    fn read_conntrack(&self) {
-        let Some((used, max)) = conntrack::usage() else { return };
-        let gauge = self.counters.limit(Limit::Conntrack);
-        gauge.set_used(used.into());
-        if gauge.max() != u64::from(max) && self.send(Command::ConntrackMax(max)).is_ok() {
-            gauge.set_max(max.into());
-        }
-    }
-
-    fn list(&self) -> MutexGuard<'_, RouteInputs> {
-        // The list is replaced as a whole, so it stays consistent even if a holder panicked.
-        self.list.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    fn send_list(&self, list: &RouteInputs) -> Result<(), Error> {
-        self.send(Command::Peers { peers: list.peers.clone(), own: list.own })
-    }
-
-    fn send(&self, command: Command) -> Result<(), Error> {
-        self.collect();
-        self.commands.try_send(Box::new(command)).map_err(|error| match error {
-            TrySendError::Full(_) => Error::Full { limit: "COMMANDS_MAX" },
-            TrySendError::Disconnected(_) => Error::Stopped,
-        })?;
-        self.waker.wake().map_err(|errno| Error::Thread { op: "wake", errno })
-    }
-
-    /// Closes the descriptors that the data thread has released. A close may take milliseconds, too
-    /// long for that thread.
-    fn collect(&self) {
-        self.closed.try_iter().for_each(drop);
-    }
 }
 
-impl std::ops::Drop for Overlay {
+impl Drop for Overlay {
     fn drop(&mut self) {
-        let _ = self.send(Command::Stop);
-        // If the queue was full, closing the channel stops the thread.
-        let (nowhere, _) = crossbeam_channel::bounded(1);
-        self.commands = nowhere;
-        let _ = self.waker.wake();
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
-        self.collect();
+        self.shared.is_stopped.store(true, Relaxed);
+        self.shared.wake();
+        let process = lock(&self.thread).take().and_then(|thread| thread.join().ok()?);
+        process.filter(|_| self.owns_process).into_iter().for_each(Process::end);
     }
 }
 
-/// Commands that wait for the data thread; more are refused with [`Error::Full`].
-pub const COMMANDS_MAX: usize = 1_024;
-/// IPv6's minimum MTU, which applies to pods and to the path between nodes.
-pub const LINK_MTU_MIN: u16 = 1_280;
-/// The host's conntrack table is read for one in so many readings of the limits.
-const CONNTRACK_EVERY: u64 = 10;
-/// A datagram must fit a batch.
-const MTU_MAX: u16 = 9_900;
-/// Socket buffers: some tens of large packets.
-const SOCKET_BUFFER_BYTES: libc::c_int = 4 << 20;
-
-/// The number of full segments per send call. Pods' GSO size is limited to this, so that each large
-/// packet is one call.
-pub(crate) fn batch_segments(mtu: u16) -> u32 {
-    let datagram = usize::from(mtu) + crate::wire::DATA_OVERHEAD;
-    let segments = (engine::BATCH_MAX_BYTES / datagram).clamp(1, engine::BATCH_MAX_SEGMENTS);
-    // At most 64.
-    segments as u32
-}
-
-fn check(config: &Config) -> Result<OwnPrefixes, Error> {
-    let refuse = |field, why| Err(Error::Config { field, why });
-    if !(LINK_MTU_MIN..=MTU_MAX).contains(&config.mtu) {
-        return refuse("mtu", "must be from 1280 to 9900 bytes");
-    }
-    if config.prefix4.is_some_and(|p| config.range4.index_of(p).is_none()) {
-        return refuse("prefix4", "must be a /24 subnet of the IPv4 pod range");
-    }
-    if config.overlay6.len() != 48 {
-        return refuse("overlay6", "must be an IPv6 range with the prefix length /48");
-    }
-    if !forwarding::is_node_prefix6(config.prefix6, config.overlay6) {
-        return refuse("prefix6", "must be a /96 subnet of the IPv6 pod range");
-    }
-    Ok(OwnPrefixes {
-        range4: config.range4,
-        machine: config.machine,
-        prefix4: config.prefix4,
-        prefix6: config.prefix6,
-        overlay6: config.overlay6,
-        egress: config.egress,
-    })
-}
-
-/// Binds and tunes the socket, and returns whether segmentation offload is available.
-fn open_socket(config: &Config) -> Result<(UdpSocket, bool), Error> {
-    let bind_error = |errno| Error::Bind { addr: config.bind, errno };
-    let udp = sys::bind_udp(config.bind).map_err(bind_error)?;
-    udp.set_nonblocking(true).map_err(bind_error)?;
-    for (force, plain) in
-        [(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF), (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)]
-    {
-        // Without CAP_NET_ADMIN the system's limit applies. Smaller buffers only drop packets
-        // sooner.
-        if sys::set_option(&udp, libc::SOL_SOCKET, force, SOCKET_BUFFER_BYTES).is_err() {
-            let _ = sys::set_option(&udp, libc::SOL_SOCKET, plain, SOCKET_BUFFER_BYTES);
-        }
-    }
-    // Never fragment; and never believe an unauthenticated "packet too big".
-    for (level, option) in
-        [(libc::IPPROTO_IP, libc::IP_MTU_DISCOVER), (libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER)]
-    {
-        // An IPv4 socket refuses the second.
-        let _ = sys::set_option(&udp, level, option, libc::IP_PMTUDISC_PROBE);
-    }
-    if config.gso == Gso::Off {
-        return Ok((udp, false));
-    }
-    let _ = sys::set_option(&udp, libc::SOL_UDP, libc::UDP_GRO, 1);
-    // This probes for the option, which is then set per call. A value of 0 changes nothing.
-    let gso = sys::set_option(&udp, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok();
-    Ok((udp, gso))
-}
-
-fn has_aes() -> bool {
-    #[cfg(target_arch = "x86_64")]
-    let aes = std::arch::is_x86_feature_detected!("aes");
-    #[cfg(target_arch = "aarch64")]
-    let aes = std::arch::is_aarch64_feature_detected!("aes");
-    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-    let aes = false;
-    aes
-}
-
-/// Separates valid peers from rejected ones.
-fn admit(mut peers: Vec<Peer>, list: &RouteInputs) -> (Vec<Peer>, Vec<RejectedPeer>) {
-    peers.stable_sort_by(|a, b| a.name.cmp(&b.name));
-    let mut refused = Vec::new();
-    let mut kept: Vec<Peer> = Vec::new();
-    let (mut keys, mut fours, mut sixes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for peer in peers {
-        let own = &list.own;
-        let why = if peer.public_key == list.public_key {
-            Some("that node has the same key as this node; each node needs its own credentials")
-        } else if keys.contains(&peer.public_key) {
-            Some("that node has the same key as another node; each node needs its own credentials")
-        } else if peer.prefix4.is_some_and(|p| own.range4.index_of(p).is_none()) {
-            Some("the peer's IPv4 pod subnet is not a /24 of the flock's pod range")
-        } else if !forwarding::is_node_prefix6(peer.prefix6, own.overlay6) {
-            Some("the peer's IPv6 pod subnet is not a /96 of the flock's pod range")
-        } else if peer.prefix6 == own.prefix6 || sixes.contains(&peer.prefix6) {
-            Some("the peer's IPv6 pod subnet is in use by another node")
-        } else if kept.len() >= PEERS_MAX {
-            Some("this node has reached the limit of nodes in its pod network")
-        } else {
-            None
-        };
-        if let Some(why) = why {
-            refused.push(RejectedPeer { name: peer.name, why });
-            continue;
-        }
-        keys.insert(peer.public_key);
-        sixes.insert(peer.prefix6);
-        let mut peer = peer;
-        // `ipam` soon resolves an IPv4 prefix conflict. Until then the peer keeps only its IPv6
-        // prefix.
-        if let Some(prefix4) = peer.prefix4
-            && (Some(prefix4) == own.prefix4 || !fours.insert(prefix4))
-        {
-            refused.push(RejectedPeer {
-                name: peer.name.clone(),
-                why: "the peer's IPv4 pod subnet is in use by another node",
-            });
-            peer.prefix4 = None;
-        }
-        kept.push(peer);
-    }
-    (kept, refused)
-}
+/// The number of full segments per send call at the default MTU. Pods' GSO size is limited to this,
+/// so that each large packet is one call.
+pub(crate) const BATCH_SEGMENTS: u32 =
+    (engine::BATCH_MAX_BYTES / (MTU_DEFAULT as usize + crate::wire::DATA_OVERHEAD)) as u32;

@@ -20,6 +20,7 @@ use std::net::SocketAddr;
 
 use compact::BTreeSet;
 use heapless::Vec as FixedVec;
+use serde::{Deserialize, Serialize};
 
 use crate::session::PeerId;
 use crate::wire::DATA_OVERHEAD;
@@ -53,7 +54,7 @@ const RAISE_US: u64 = 10_000_000;
 const FULL_SOCKET_US: u64 = 10_000;
 
 /// What is known of one path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PathState {
     /// The pods' largest packets pass, or nothing is known to the contrary.
     Full,
@@ -144,6 +145,11 @@ impl Paths {
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// The peers whose paths [`Paths::timer`] may change.
+    pub(crate) fn due(&self, now_us: u64) -> impl Iterator<Item = PeerId> {
+        self.timers.iter().take_while(move |(at, _)| *at <= now_us).map(|(_, id)| *id)
     }
 
     /// Ends the rounds that are due and begins the next ones: `probe` is called with each

@@ -5,13 +5,12 @@ mod forward_policy;
 mod host_network;
 mod lan;
 mod notices;
+mod queues;
 mod source_routing;
 mod trial;
 
-use std::fs::OpenOptions;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -26,13 +25,14 @@ use crate::sys;
 pub use addr::HOST_INTERFACE;
 pub use host_network::{CheckResult, HostNetwork};
 pub use lan::{LanConfig, add_lan};
+pub(crate) use queues::queues;
 pub use trial::Neighbour;
 
 /// The name of the interface inside every pod.
 pub const POD_INTERFACE: &str = "eth0";
 
 /// The MTU of `mesh0`. With the pods' MTU the kernel would refuse larger datagrams that have the DF
-/// flag; the data thread fragments them instead, and clamps the MSS of TCP.
+/// flag; the overlay fragments them instead, and clamps the MSS of TCP.
 const HOST_MTU: u16 = u16::MAX;
 
 /// The settings of a pod's network.
@@ -47,6 +47,8 @@ pub struct PodConfig {
     /// Whether to enable large packets and partial checksums (vnet_hdr, TSO, USO). Turn it off only
     /// for debugging.
     pub offload: bool,
+    /// Whether the TUN can have a queue for each worker; see [`crate::Overlay::has_workers`].
+    pub multi_queue: bool,
     /// Whether any process of the pod may listen on ports below 1024. The namespace belongs to the
     /// caller's user namespace, where the pod's CAP_NET_BIND_SERVICE has no effect, so a sysctl
     /// grants this instead.
@@ -81,8 +83,9 @@ pub struct HostConfig {
     pub overlay6: Prefix6,
     /// The pods' MTU.
     pub mtu: u16,
-    /// As in [`PodConfig`].
+    /// These two are as in [`PodConfig`].
     pub offload: bool,
+    pub multi_queue: bool,
 }
 
 /// Makes a network namespace with `lo` and `eth0`. Works on a thread of its own: the caller's
@@ -128,9 +131,9 @@ fn create_here(config: &PodConfig) -> Result<PodNet, Error> {
         errno,
     })?;
 
-    let tun = open_tun(POD_INTERFACE, config.offload, &mut missing)?;
+    let tun = open_tun(POD_INTERFACE, (config.offload, config.multi_queue), &mut missing)?;
     let eth0 = index_of(POD_INTERFACE)?;
-    let limits = (QUEUE_LEN_MAX, crate::overlay::batch_segments(config.mtu));
+    let limits = (QUEUE_LEN_MAX, crate::overlay::BATCH_SEGMENTS);
     link_up(&mut netlink, eth0, POD_INTERFACE, config.mtu, limits)?;
     let [any4, any6] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
     add_address(&mut netlink, eth0, config.ip4.into())?;
@@ -211,7 +214,7 @@ fn inside<T: Send + 'static>(
 }
 
 /// Allows 127.0.0.0/8 on an overlay interface, for 127.0.0.11 and for ports published on
-/// 127.0.0.1. The data thread passes no other loopback packets. Returns `true` if the setting was
+/// 127.0.0.1. The overlay passes no other loopback packets. Returns `true` if the setting was
 /// off.
 fn accept_loopback(interface: &str) -> Result<bool, Error> {
     let path = format!("/proc/sys/net/ipv4/conf/{interface}/route_localnet");
@@ -240,7 +243,11 @@ fn route_resolver(netlink: &mut Rtnetlink, eth0: u32, ip4: Ipv4Addr) -> Result<(
 /// [`update_host`] then.
 pub fn host(config: &HostConfig) -> Result<OwnedFd, Error> {
     let mut missing = Vec::new();
-    let tun = open_tun(HOST_INTERFACE, config.offload, &mut missing)?;
+    let mut open =
+        |multi_queue| open_tun(HOST_INTERFACE, (config.offload, multi_queue), &mut missing);
+    // One that exists keeps its kind. Replacing it would end the host's connections to pods.
+    let multi_queue = config.multi_queue && !has_interface(HOST_INTERFACE);
+    let tun = open(multi_queue).or_else(|error| open(!multi_queue).map_err(|_| error))?;
     update_host(config)?;
     Ok(tun)
 }
@@ -377,7 +384,7 @@ pub fn remove_host() -> Result<bool, Error> {
 }
 
 pub(crate) const TUN_PATH: &str = "/dev/net/tun";
-/// Packets that wait for the data thread per interface; more are dropped by the kernel.
+/// Packets that wait for the overlay per interface; more are dropped by the kernel.
 const QUEUE_LEN_MAX: u32 = 1_000;
 /// The name server's receive buffer: about 5,000 queries. It takes memory only while they wait.
 const BURST_BYTES: libc::c_int = 2 << 20;
@@ -403,17 +410,16 @@ const SYSCTLS: &[(&str, &str)] = &[
 ];
 
 /// Opens a TUN in the calling thread's namespace.
-fn open_tun(name: &str, offload: bool, missing: &mut Vec<String>) -> Result<OwnedFd, Error> {
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .custom_flags(libc::O_NONBLOCK)
-        .open(TUN_PATH)
-        .map_err(|errno| Error::File { op: "open", path: TUN_PATH.into(), errno })?;
-    let tun = OwnedFd::from(file);
+fn open_tun(
+    name: &str,
+    (offload, multi_queue): (bool, bool),
+    missing: &mut Vec<String>,
+) -> Result<OwnedFd, Error> {
+    let tun = queues::open(name, offload, multi_queue)?;
     let failed = |op| move |errno| Error::Tun { op, device: name.to_owned(), errno };
-    sys::tun_set_iff(tun.as_fd(), name, offload).map_err(failed("TUNSETIFF"))?;
-    sys::tun_set_persist(tun.as_fd(), true).map_err(failed("TUNSETPERSIST"))?;
+    // Release 0.5 cannot attach to a `mesh0` with several queues, so that ends with its last user.
+    let persists = !(multi_queue && name == HOST_INTERFACE);
+    sys::tun_set_persist(tun.as_fd(), persists).map_err(failed("TUNSETPERSIST"))?;
     if offload {
         sys::tun_set_vnet_hdr_size(tun.as_fd(), VNET_HDR_BYTES)
             .map_err(failed("TUNSETVNETHDRSZ"))?;
@@ -434,28 +440,8 @@ fn open_tun(name: &str, offload: bool, missing: &mut Vec<String>) -> Result<Owne
     Ok(tun)
 }
 
-/// Resets a TUN descriptor's settings for the data thread. Returns whether its packets have vnet
-/// headers.
-pub(crate) fn adopt(tun: &OwnedFd) -> Result<bool, Error> {
-    let failed = |device: &str, op| {
-        let device = device.to_owned();
-        move |errno| Error::Tun { op, device, errno }
-    };
-    let info = sys::tun_info(tun.as_fd()).map_err(failed("(unknown)", "TUNGETIFF"))?;
-    if !info.is_tun {
-        let errno = std::io::ErrorKind::InvalidInput.into();
-        return Err(Error::Tun { op: "checking the device type", device: info.name, errno });
-    }
-    sys::set_nonblocking(tun.as_fd()).map_err(failed(&info.name, "set O_NONBLOCK"))?;
-    if info.vnet_hdr {
-        sys::tun_set_vnet_hdr_size(tun.as_fd(), VNET_HDR_BYTES)
-            .map_err(failed(&info.name, "TUNSETVNETHDRSZ"))?;
-    }
-    Ok(info.vnet_hdr)
-}
-
-/// All outside clients share the queue of `mesh0`. The data thread keeps it short, but a flood must
-/// not fill it while that thread waits for a CPU. A packet may have 64 KiB.
+/// All outside clients share the queue of `mesh0`. The overlay keeps it short, but a flood must
+/// not fill it while a worker waits for a CPU. A packet may have 64 KiB.
 fn host_queue_len() -> u32 {
     (sys::memory_bytes() >> 20).clamp(QUEUE_LEN_MAX.into(), 16_384) as u32
 }
@@ -493,6 +479,9 @@ fn link_up(
     mtu: u16,
     (queue_len, segments): (u32, u32),
 ) -> Result<(), Error> {
+    // A TUN never stops its queue, so a qdisc would only cost time, and memory for each of 256
+    // possible queues. This fails if the link already has one that somebody has chosen.
+    let _ = netlink.qdisc_add_noqueue(index);
     let settings = LinkSettings {
         mtu: Some(mtu),
         queue_len: Some(queue_len),

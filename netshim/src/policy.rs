@@ -10,15 +10,17 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use compact::BTreeSet;
+use serde::{Deserialize, Serialize};
 
 use crate::addr::Prefix4;
+use crate::shared_values::SharedValues;
 use crate::wire::{Inner, PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP};
 
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
 
 /// The apps and addresses that one rule allows.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllowList {
     pub apps: BTreeSet<u32>,
     /// Addresses outside of the flock.
@@ -54,12 +56,31 @@ pub struct Sides {
     pub to: Option<Arc<AllowList>>,
 }
 
+/// [`Rules::apps`] on its way to the overlay process.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AllSides(SharedValues<AllowList>, Vec<[Option<usize>; 2]>);
+
+impl AllSides {
+    pub(crate) fn of(apps: &[Sides]) -> Self {
+        let mut lists = SharedValues::new();
+        let sides = apps.iter().map(|app| [&app.from, &app.to].map(|it| lists.add(it.as_ref())));
+        let sides = sides.collect();
+        Self(lists, sides)
+    }
+
+    pub(crate) fn into_apps(self) -> Arc<Vec<Sides>> {
+        let sides = |[from, to]: [_; 2]| Sides { from: self.0.get(from), to: self.0.get(to) };
+        Arc::new(self.1.iter().copied().map(sides).collect())
+    }
+}
+
 /// The rules of the flock.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rules {
     /// The number of the app that a pod's address belongs to.
     pub pods: HashMap<Ipv4Addr, u32>,
     /// By number. Empty where no app has rules.
+    #[serde(skip)]
     pub apps: Arc<Vec<Sides>>,
     /// Ports outside the flock that no pod may use, whatever its rules say. NFS servers trust the
     /// node's address, which pods' packets get too.
@@ -144,16 +165,20 @@ pub(crate) fn is_datagram(inner: &Inner) -> bool {
 }
 
 /// The rules, as packets are checked against them.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Policy {
-    rules: Rules,
+    rules: Arc<Rules>,
 }
 
 impl Policy {
     /// Replaces the rules, and returns the pods that are no longer in them.
     pub(crate) fn set(&mut self, rules: Rules) -> Vec<Ipv4Addr> {
-        let old = std::mem::replace(&mut self.rules, rules);
-        old.pods.into_keys().filter(|ip| !self.rules.pods.contains_key(ip)).collect()
+        let old = std::mem::replace(&mut self.rules, Arc::new(rules));
+        old.pods.keys().filter(|ip| !self.rules.pods.contains_key(ip)).copied().collect()
+    }
+
+    pub(crate) fn rules(&self) -> &Rules {
+        &self.rules
     }
 
     pub(crate) fn is_host_client(&self, pod: IpAddr) -> bool {

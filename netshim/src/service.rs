@@ -26,25 +26,27 @@ use std::sync::Arc;
 use crate::addr::Affinity;
 use crate::connections::{Connections, Direction, Flow, Key, Kind, Segment, ShareFull, State};
 use crate::forwarding::End;
-use crate::session::PeerId;
+use crate::sites;
 use crate::wire::{Inner, PROTOCOL_TCP, PROTOCOL_UDP};
 
 mod backend;
 mod cleanup;
 #[allow(clippy::indexing_slicing)] // Operations of six bytes.
 pub(crate) mod fuzz;
+mod published;
+mod shards;
+mod silent;
 
 pub use backend::{Backend, Condition, Conditions, FAR, REMOTE};
 use compact::{BTreeMap, BTreeSet};
+use serde::{Deserialize, Serialize};
+pub(crate) use shards::{Journal, ShardAccess, Shards};
+use silent::SilentPeers;
 
 pub use crate::connections::{ConnectionEntry, kept};
 
 /// A repeated SYN counts as a retransmission after this time. Earlier, it is a duplicate.
 const RETRANSMIT_US: u64 = 200_000;
-/// A node that has not answered for this long is skipped.
-const SILENT_US: u64 = 300_000;
-/// A skipped node is tried again after this time, unless gossip has declared it dead.
-const SILENT_RETRY_US: u64 = 5_000_000;
 
 /// An address and a port.
 pub type Place = (Ipv4Addr, u16);
@@ -57,7 +59,7 @@ pub type Machines = Option<Arc<BTreeSet<Ipv4Addr>>>;
 pub type PublishedPorts = BTreeMap<(bool, u16), Vec<(Machines, Place)>>;
 
 /// The replicas of one service.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// All running replicas, including those that take no new connections.
     pub backends: Arc<[Backend]>,
@@ -68,10 +70,11 @@ pub struct Service {
 }
 
 /// All services of the cluster, and their published ports.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     /// By the service's address.
     pub services: BTreeMap<Ipv4Addr, Service>,
+    #[serde(with = "published")]
     pub published: PublishedPorts,
     /// The replicas of dead nodes that keep their TCP connections, each with whether a replacement
     /// has been started.
@@ -85,7 +88,7 @@ pub struct Table {
 }
 
 /// A change of a [`Table`]. Its cost does not depend on the services that stay as they are.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct TableUpdate {
     /// Its services are added or replaced; its other fields replace the table's.
     pub changed: Table,
@@ -101,6 +104,23 @@ impl Table {
         }
         services.extend(std::mem::take(&mut changed.services));
         *self = Table { services, ..changed };
+    }
+
+    /// The service for this destination, which is a service address or a machine's published port.
+    pub(crate) fn lookup(&self, protocol: u8, to: Place, to_machine: bool) -> Option<Place> {
+        if to_machine {
+            let published = self.published.get(&(protocol == PROTOCOL_TCP, to.1))?;
+            let here =
+                |machines: &Machines| machines.as_ref().is_none_or(|all| all.contains(&to.0));
+            return published.iter().find(|(machines, _)| here(machines)).map(|(_, place)| *place);
+        }
+        self.services.contains_key(&to.0).then_some(to)
+    }
+
+    /// The replicas' port for a pod's connection to a service address.
+    pub(crate) fn target_port(&self, (address, port): Place) -> u16 {
+        let ports = self.services.get(&address).map_or(&[][..], |service| &service.ports);
+        ports.iter().find(|(own, _)| *own == port).map_or(port, |(_, target)| *target)
     }
 }
 
@@ -144,33 +164,35 @@ pub(crate) struct Inward {
     pub(crate) from: Place,
     pub(crate) to: Place,
     pub(crate) end: End,
-    /// The connection's index in the table, valid until the next call.
-    pub(crate) flow: Option<u32>,
+    /// For [`Services::advance`].
+    pub(crate) key: Key,
 }
 
-/// The services and this node's connection table.
+/// Whom a local pod's reply is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reply {
+    Local(Inward),
+    /// An address of the peer to return it through, and the client's real address.
+    External(Ipv4Addr, Place),
+}
+
+/// The services and one shard of this node's connection table.
 #[derive(Debug)]
 pub(crate) struct Services {
-    table: Table,
-    /// Backends in other sites, by service address.
-    remote: BTreeMap<Ipv4Addr, Service>,
+    table: Arc<Table>,
+    /// It has the backends in other sites.
+    remote: Option<Arc<sites::Table>>,
     pub(crate) connections: Connections,
     cleanup: cleanup::Cleanup,
     /// The round-robin counter.
     turn: usize,
-    /// Peers that have not replied since a SYN was sent to them.
-    silent: BTreeMap<PeerId, u64>,
+    silent: Arc<SilentPeers>,
 }
 
 impl Services {
     pub(crate) fn new(connections: Connections) -> Self {
-        let (table, remote, cleanup, silent) = Default::default();
-        Self { table, remote, connections, cleanup, turn: 0, silent }
-    }
-
-    /// Whether any connection is translated. Otherwise packets skip the lookup.
-    pub(crate) fn in_use(&self) -> bool {
-        self.connections.has_translated()
+        let (table, cleanup, silent) = Default::default();
+        Self { table, remote: None, connections, cleanup, turn: 0, silent }
     }
 
     /// As [`Connections::restore`].
@@ -182,43 +204,15 @@ impl Services {
     }
 
     /// Replaces the services. [`Services::clean_up`] then resets the clients of removed replicas.
-    pub(crate) fn set(&mut self, table: Table) {
+    pub(crate) fn set(&mut self, table: Arc<Table>) {
         self.table = table;
         self.find_orphans();
     }
 
     /// As [`Services::set`], for the backends in other sites.
-    pub(crate) fn set_remote(&mut self, remote: BTreeMap<Ipv4Addr, Service>) {
+    pub(crate) fn set_remote(&mut self, remote: Option<Arc<sites::Table>>) {
         self.remote = remote;
         self.find_orphans();
-    }
-
-    /// Like [`Services::set`], for a change of the current table.
-    pub(crate) fn update(&mut self, update: TableUpdate) {
-        self.table.apply(update);
-        self.find_orphans();
-    }
-
-    /// Whether there is a service with this address.
-    pub(crate) fn has(&self, ip: Ipv4Addr) -> bool {
-        self.table.services.contains_key(&ip) || self.remote.contains_key(&ip)
-    }
-
-    /// The service for this destination, which is a service address or a machine's published port.
-    pub(crate) fn lookup(&self, protocol: u8, to: Place, to_machine: bool) -> Option<Place> {
-        if to_machine {
-            let published = self.table.published.get(&(protocol == PROTOCOL_TCP, to.1))?;
-            let here =
-                |machines: &Machines| machines.as_ref().is_none_or(|all| all.contains(&to.0));
-            return published.iter().find(|(machines, _)| here(machines)).map(|(_, place)| *place);
-        }
-        self.table.services.contains_key(&to.0).then_some(to)
-    }
-
-    /// The replicas' port for a pod's connection to a service address.
-    pub(crate) fn target_port(&self, (address, port): Place) -> u16 {
-        let ports = self.table.services.get(&address).map_or(&[][..], |service| &service.ports);
-        ports.iter().find(|(own, _)| *own == port).map_or(port, |(_, target)| *target)
     }
 
     /// Handles a local client's packet to `front`, which leads to `service`. `end_of` locates an
@@ -293,8 +287,7 @@ impl Services {
         let Ok((_, flow)) = self.connections.insert(now_us, flow) else { return Outward::Full };
         self.cleanup.backends.insert(backend.0);
         if let End::Peer(peer) = end {
-            // At most one entry a peer.
-            self.silent.entry(peer).or_insert(now_us);
+            self.silent.await_reply(now_us, peer);
         }
         Outward::of(&flow)
     }
@@ -309,15 +302,12 @@ impl Services {
         (affinity, failed): (Option<Affinity>, Option<Ipv4Addr>),
         end_of: impl Fn(Ipv4Addr) -> Option<End>,
     ) -> Option<(Backend, End)> {
-        self.silent.retain(|_, since_us| now_us < *since_us + SILENT_RETRY_US);
         let failed_end = failed.and_then(&end_of).filter(|end| matches!(end, End::Peer(_)));
-        let silent = |end: End| {
-            let End::Peer(peer) = end else { return false };
-            self.silent.get(&peer).is_some_and(|since_us| now_us >= *since_us + SILENT_US)
-        };
+        let silent = |end| matches!(end, End::Peer(peer) if self.silent.contains(now_us, peer));
         let mut best: Vec<(Backend, End)> = Vec::new();
         let mut rank = u16::MAX;
-        let (local, remote) = (self.table.services.get(&service), self.remote.get(&service));
+        let local = self.table.services.get(&service);
+        let remote = self.remote.as_ref().and_then(|sites| sites.services.get(&service));
         let service = local.or(remote)?;
         let backends = local.into_iter().chain(remote).flat_map(|service| service.backends.iter());
         for (backend, readiness) in backends.filter_map(|b| Some((b, b.rank()?))) {
@@ -350,11 +340,34 @@ impl Services {
     /// Handles a packet, from any source, that may be a reply to a local client.
     pub(crate) fn inward(&mut self, now_us: u64, inner: &Inner, packet: &[u8]) -> Option<Inward> {
         let (from, to) = places(inner)?;
-        let (at, flow) =
-            self.connections.find(Direction::Reply, Key::new(inner.protocol, from, to))?;
+        let key = Key::new(inner.protocol, from, to);
+        let (at, flow) = self.connections.find(Direction::Reply, key)?;
         let Kind::Client { end, front } = flow.kind else { return None };
-        let at = self.connections.observe(now_us, at, Direction::Reply, Segment::of(inner, packet));
-        Some(Inward { from: front, to: flow.client, end, flow: at.ok() })
+        let _ = self.connections.observe(now_us, at, Direction::Reply, Segment::of(inner, packet));
+        Some(Inward { from: front, to: flow.client, end, key })
+    }
+
+    /// Handles a local pod's packet that may be a reply to any client.
+    pub(crate) fn reply(&mut self, now_us: u64, inner: &Inner, packet: &[u8]) -> Option<Reply> {
+        let (from, to) = places(inner)?;
+        let key = Key::new(inner.protocol, from, to);
+        let (at, flow) = self.connections.find(Direction::Reply, key)?;
+        // If the entry is removed, it is the client's next packet that is dropped.
+        let _ = self.connections.observe(now_us, at, Direction::Reply, Segment::of(inner, packet));
+        match flow.kind {
+            Kind::Client { end, front } => {
+                Some(Reply::Local(Inward { from: front, to: flow.client, end, key }))
+            }
+            Kind::Replica { gateway } => Some(Reply::External(gateway, flow.client)),
+            Kind::Direct { .. } => None,
+        }
+    }
+
+    /// Notes the end of replies that have followed one of [`Services::inward`] without a lookup.
+    pub(crate) fn advance(&mut self, key: Key, sequence: u32) {
+        if let Some((at, _)) = self.connections.find(Direction::Reply, key) {
+            self.connections.advance(at, sequence);
+        }
     }
 
     /// For a reply to a client at `end`: its source and destination as the replica sent it.
@@ -379,13 +392,6 @@ impl Services {
             && flow.ended != 0
         {
             self.connections.remove(at);
-        }
-    }
-
-    /// Records that a peer has sent something, so it is not silent.
-    pub(crate) fn on_peer_packet(&mut self, peer: PeerId) {
-        if !self.silent.is_empty() {
-            self.silent.remove(&peer);
         }
     }
 
@@ -416,23 +422,6 @@ impl Services {
             }
         };
         self.connections.observe(now_us, at, Direction::Request, segment).map(|_| flow.seen())
-    }
-
-    /// For a local pod's reply to an external client: an address of the peer to return it through,
-    /// and the client's real address.
-    pub(crate) fn external_reply(
-        &mut self,
-        now_us: u64,
-        inner: &Inner,
-        packet: &[u8],
-    ) -> Option<(Ipv4Addr, Place)> {
-        let (from, to) = places(inner)?;
-        let (at, flow) =
-            self.connections.find(Direction::Reply, Key::new(inner.protocol, from, to))?;
-        let Kind::Replica { gateway } = flow.kind else { return None };
-        // If the entry is removed, it is the client's next packet that is dropped.
-        let _ = self.connections.observe(now_us, at, Direction::Reply, Segment::of(inner, packet));
-        Some((gateway, flow.client))
     }
 }
 

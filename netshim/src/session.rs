@@ -16,16 +16,19 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Arc;
 
 use compact::{BTreeMap, BTreeSet};
 use rand::Rng;
+use serde::{Deserialize, Serialize};
 
 use crate::counters::DropReason;
 use crate::keys::{Psk, PublicKey, SecretKey};
-use crate::wire::{DATA_OVERHEAD, Inner, Kind, META_LEN, Meta};
+use crate::wire::{Inner, Kind, META_LEN, Meta};
 
 mod connect;
 mod data;
+mod handover;
 mod handshake;
 mod ping;
 mod replay;
@@ -36,7 +39,7 @@ use handshake::{CookieJar, CookieValue, Mac, MacKeys, PendingHandshake, Stamp};
 pub use ping::PathSignal;
 pub(crate) use tables::Bucket;
 use tables::Indexes;
-use transport::Session;
+pub(crate) use transport::{LANES_PER_WORKER, Lane, Release, Session, WORKERS_MAX};
 
 /// Peers of one node; more are left out.
 pub(crate) const PEERS_MAX: usize = 4_096;
@@ -119,7 +122,7 @@ pub(crate) enum SealError {
 }
 
 /// The address translation between this node and a peer.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nat {
     /// The peer is behind NAT, so packets go to the source of its last one.
     pub follows_peer: bool,
@@ -133,12 +136,13 @@ struct Peer {
     /// The source of its latest authentic packet, if sessions roam.
     roamed: Option<SocketAddr>,
     nat: Nat,
-    /// When its latest authentic packet arrived.
+    /// When its latest authentic packet arrived, and when the latest one was sent to it.
     heard_us: u64,
+    sent_us: u64,
     macs: MacKeys,
-    current: Option<Box<Session>>,
-    previous: Option<Box<Session>>,
-    next: Option<Box<Session>>,
+    current: Option<Arc<Session>>,
+    previous: Option<Arc<Session>>,
+    next: Option<Arc<Session>>,
     attempt: Option<Box<Attempt>>,
     pending: VecDeque<Vec<u8>>,
     cookie: Option<(CookieValue, u64)>,
@@ -265,6 +269,16 @@ impl Sessions {
         self.peer(id).map(|peer| peer.key)
     }
 
+    /// By [`PeerId`].
+    pub(crate) fn keys(&self) -> Arc<[Option<PublicKey>]> {
+        self.peers.iter().map(|peer| Some(peer.as_ref()?.key)).collect()
+    }
+
+    /// Whether a router may lie on the way that translates addresses or ports.
+    pub(crate) fn is_translated(&self, id: PeerId) -> bool {
+        self.roaming || self.peer(id).is_some_and(|peer| peer.nat != Nat::default())
+    }
+
     /// Whether a peer has stopped answering.
     pub(crate) fn is_silent(&self, now_us: u64, id: PeerId) -> bool {
         let is_overdue = |peer: &Peer| now_us >= peer.heard_us + UNANSWERED_US;
@@ -279,48 +293,15 @@ impl Sessions {
         }
     }
 
-    /// The endpoints of peers with a usable session.
-    pub(crate) fn up(&self) -> Vec<SocketAddr> {
-        let peers = self.peers.iter().flatten();
-        peers.filter(|peer| peer.current.is_some()).map(|peer| peer.endpoint).collect()
+    /// The peers with a usable session, and their listed endpoints.
+    pub(crate) fn up(&self) -> impl Iterator<Item = (PeerId, SocketAddr)> {
+        let peers = (0..).zip(&self.peers).filter_map(|(id, peer)| Some((id, peer.as_ref()?)));
+        peers.filter(|(_, peer)| peer.current.is_some()).map(|(id, it)| (PeerId(id), it.endpoint))
     }
 
     /// When [`Sessions::timer`] is due.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.timers.first().map(|(at, _)| *at)
-    }
-
-    /// Seals `[header space | meta | inner | tag space]` in place for a peer. Without a session a
-    /// handshake becomes due at once (by [`Sessions::next_deadline`]).
-    ///
-    /// # Errors
-    /// See [`SealError`].
-    pub(crate) fn seal(
-        &mut self,
-        now_us: u64,
-        id: PeerId,
-        datagram: &mut [u8],
-    ) -> Result<(), SealError> {
-        let peer = self.peers.get_mut(usize::from(id.0)).and_then(Option::as_mut);
-        let peer = peer.ok_or(SealError::Impossible)?;
-        let Some(session) = peer.current.as_mut().filter(|s| usable(s, now_us)) else {
-            self.arm(id, now_us);
-            return Err(SealError::NoSession);
-        };
-        session.seal(datagram).map_err(|_| SealError::Impossible)?;
-        let stale = peer.attempt.is_none() && wants_rekey(session, now_us);
-        peer.owed_since_us = None;
-        let keepalive = datagram.len() == DATA_OVERHEAD;
-        let first_unanswered = !keepalive && peer.unanswered_since_us.is_none();
-        if first_unanswered {
-            peer.unanswered_since_us = Some(now_us);
-        }
-        if stale {
-            self.arm(id, now_us);
-        } else if first_unanswered {
-            self.arm(id, now_us + UNANSWERED_US);
-        }
-        Ok(())
     }
 
     /// Holds `meta ‖ inner` until the peer's session is up. Returns how many older packets were
@@ -453,7 +434,7 @@ impl Sessions {
         let Some(Some(peer)) = self.peers.get_mut(usize::from(id.0)) else { return };
         for slot in [&mut peer.current, &mut peer.previous, &mut peer.next] {
             if let Some(session) = slot.take_if(|s| now_us >= s.created_us + REJECT_AFTER_US) {
-                self.indexes.free(session.local_index);
+                self.indexes.free(session.local_index());
             }
         }
     }
@@ -498,6 +479,7 @@ impl Sessions {
             roamed: None,
             nat: Nat::default(),
             heard_us: 0,
+            sent_us: 0,
             macs: MacKeys::new(&self.me.psk, &key),
             current: None,
             previous: None,
@@ -529,7 +511,7 @@ impl Sessions {
             self.timers.remove(&(at, id));
         }
         let sessions = [peer.current, peer.previous, peer.next];
-        let indexes = sessions.iter().flatten().map(|s| s.local_index);
+        let indexes = sessions.iter().flatten().map(|s| s.local_index());
         for index in indexes.chain(peer.attempt.iter().map(|a| a.index)) {
             self.indexes.free(index);
         }
@@ -549,7 +531,8 @@ fn usable(session: &Session, now_us: u64) -> bool {
 }
 
 fn wants_rekey(session: &Session, now_us: u64) -> bool {
-    let after_us = if session.initiator { REKEY_AFTER_US } else { REKEY_AFTER_RESPONDER_US };
+    let is_initiator = session.params.initiator;
+    let after_us = if is_initiator { REKEY_AFTER_US } else { REKEY_AFTER_RESPONDER_US };
     now_us >= session.created_us + after_us || session.sent() >= REKEY_AFTER_PACKETS
 }
 

@@ -18,10 +18,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use compact::BTreeMap;
+use serde::{Deserialize, Serialize};
 
 use crate::addr::Range4;
-use crate::connections::{Connections, DirectPacket};
-use crate::service::{self, Place, Service};
+use crate::connections::DirectPacket;
+use crate::service::{self, Place, Service, ShardAccess};
 use crate::wire::{Inner, PROTOCOL_TCP};
 
 /// The number of the local site. Its aliases are service addresses that never fail over.
@@ -66,7 +67,7 @@ pub(crate) fn unalias(range: Range4, alias: Ipv4Addr) -> Option<Ipv4Addr> {
 pub type Ports = Vec<u16>;
 
 /// What the pods of one app may do across sites. Everything else is denied.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     /// By site number, the ports that clients there may connect to.
     pub from: BTreeMap<u8, Vec<Ports>>,
@@ -75,7 +76,7 @@ pub struct Access {
 }
 
 /// One node's routes to other sites, and its rules for them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
     /// By site number, the overlay addresses of the local gateways whose link to it is up.
     pub gateways: BTreeMap<u8, Vec<Ipv4Addr>>,
@@ -116,7 +117,7 @@ impl Table {
         &self,
         now_us: u64,
         (inner, packet): (&Inner, &[u8]),
-        connections: &mut Connections,
+        flows: &mut ShardAccess,
     ) -> bool {
         let Some((from, to)) = service::places(inner) else { return false };
         let is_request = self.allows(from.0, to);
@@ -128,8 +129,10 @@ impl Table {
         let packet =
             DirectPacket { protocol, from, to, is_ipv6: false, is_from_pod, segment: None };
         match is_request {
-            true => connections.direct_request(now_us, &packet, false).is_ok(),
-            false => self.allows(to.0, from) && connections.direct_reply(now_us, &packet),
+            true => flows.of(from.1).connections.direct_request(now_us, &packet, false).is_ok(),
+            false => {
+                self.allows(to.0, from) && flows.of(to.1).connections.direct_reply(now_us, &packet)
+            }
         }
     }
 
@@ -155,7 +158,7 @@ mod tests {
 
     struct Filter {
         table: Table,
-        connections: Connections,
+        connections: ShardAccess,
     }
 
     /// `POD` serves port 80 to site 1, and may use port 53 of the replica `alias(2, POD)`.
@@ -168,7 +171,8 @@ mod tests {
             access: [(POD, Arc::new(access))].into(),
             ..Table::default()
         };
-        Filter { table, connections: Connections::new(1_024, Arc::default()) }
+        let shards = crate::service::Shards::new(4_096, vec![Default::default(); 4]);
+        Filter { table, connections: ShardAccess::new(shards.into()) }
     }
 
     fn passes(filter: &mut Filter, now_us: u64, tcp: Option<u8>, from: Place, to: Place) -> bool {

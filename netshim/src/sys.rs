@@ -7,6 +7,12 @@ use std::mem;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd as _, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
+mod shared;
+mod steering;
+
+pub(crate) use shared::{StatusMapping, sealed_memory};
+pub(crate) use steering::{steer_datagrams, steer_tun};
+
 /// Gives the calling thread a new network namespace. Only for a thread that ends soon after.
 pub(crate) fn unshare_netns() -> io::Result<()> {
     // SAFETY: no memory is involved; only the calling thread's namespace changes.
@@ -135,14 +141,23 @@ pub(crate) struct TunInfo {
     pub(crate) name: String,
     pub(crate) vnet_hdr: bool,
     pub(crate) is_tun: bool,
+    pub(crate) multi_queue: bool,
 }
 
 /// Attaches an fd of `/dev/net/tun` to the device `name`, made if it does not exist.
-pub(crate) fn tun_set_iff(fd: BorrowedFd<'_>, name: &str, vnet_hdr: bool) -> io::Result<()> {
+pub(crate) fn tun_set_iff(
+    fd: BorrowedFd<'_>,
+    name: &str,
+    vnet_hdr: bool,
+    multi_queue: bool,
+) -> io::Result<()> {
     let mut request = ifreq(name)?;
     let mut flags = libc::IFF_TUN | libc::IFF_NO_PI;
     if vnet_hdr {
         flags |= libc::IFF_VNET_HDR;
+    }
+    if multi_queue {
+        flags |= libc::IFF_MULTI_QUEUE;
     }
     // The flags fit 16 bits; the union's other members are zero.
     request.ifr_ifru.ifru_flags = flags as libc::c_short;
@@ -163,6 +178,7 @@ pub(crate) fn tun_info(fd: BorrowedFd<'_>) -> io::Result<TunInfo> {
         name: String::from_utf8_lossy(&name).into_owned(),
         vnet_hdr: flags & libc::IFF_VNET_HDR != 0,
         is_tun: flags & libc::IFF_TUN != 0,
+        multi_queue: flags & libc::IFF_MULTI_QUEUE != 0,
     })
 }
 
@@ -207,7 +223,7 @@ pub(crate) fn set_nonblocking(fd: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 /// Binds a UDP socket. One for `[::]` also serves IPv4, whatever `net.ipv6.bindv6only` says.
-pub(crate) fn bind_udp(addr: SocketAddr) -> io::Result<std::net::UdpSocket> {
+pub(crate) fn bind_udp(addr: SocketAddr, is_shared: bool) -> io::Result<std::net::UdpSocket> {
     let family = if addr.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
     // SAFETY: no pointers.
     let fd = check(unsafe { libc::socket(family, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) })?;
@@ -216,6 +232,7 @@ pub(crate) fn bind_udp(addr: SocketAddr) -> io::Result<std::net::UdpSocket> {
     if addr.is_ipv6() {
         set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 0)?;
     }
+    set_option(&socket, libc::SOL_SOCKET, libc::SO_REUSEPORT, is_shared.into())?;
     let RawAddr { storage, len } = RawAddr::new(addr);
     // SAFETY: the address has the length that is given, and outlives the call.
     check(unsafe { libc::bind(fd, std::ptr::from_ref(&storage).cast(), len) })?;
@@ -224,7 +241,8 @@ pub(crate) fn bind_udp(addr: SocketAddr) -> io::Result<std::net::UdpSocket> {
 
 /// Maps a file for writing. Only bytes that the file has may be touched.
 pub(crate) fn map_file(file: &std::fs::File, len: usize) -> io::Result<memmap2::MmapMut> {
-    // SAFETY: the file is in the agent's run directory, where only this process writes to it.
+    // SAFETY: the file is in the agent's run directory. Only one process at a time writes to it,
+    // and each of its mappings to pages of its own.
     unsafe { memmap2::MmapOptions::new().len(len).map_mut(file) }
 }
 
@@ -236,12 +254,17 @@ pub(crate) fn unsent_bytes(fd: &impl AsRawFd) -> usize {
     usize::try_from(bytes).unwrap_or(0)
 }
 
-/// The seconds of the clock that `Instant` has: since boot, in all processes.
-pub(crate) fn monotonic_s() -> u32 {
+/// The clock that `Instant` has: since boot, in all processes.
+pub(crate) fn monotonic_ns() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the kernel writes one timespec.
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
-    u32::try_from(time.tv_sec).unwrap_or(0)
+    // This overflows after five hundred years.
+    time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs()
+}
+
+pub(crate) fn monotonic_us() -> u64 {
+    monotonic_ns() / 1_000
 }
 
 /// Lets other threads have this CPU, if it is their turn. Since Linux 6.12 a thread can ask for a
@@ -312,6 +335,14 @@ pub(crate) fn send_to(
     to: &RawAddr,
     segment: Option<u16>,
 ) -> io::Result<usize> {
+    let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+    if segment.is_none() {
+        let (data, address) = (bytes.as_ptr().cast(), std::ptr::from_ref(&to.storage).cast());
+        // SAFETY: the kernel reads both arguments with their true lengths, during the call.
+        let sent =
+            unsafe { libc::sendto(fd.as_raw_fd(), data, bytes.len(), flags, address, to.len) };
+        return usize::try_from(sent).map_err(|_| Error::last_os_error());
+    }
     let mut iov = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
     let mut control = Control([0; 64]);
     // SAFETY: msghdr is plain C data; all zeroes is a valid value.
@@ -336,8 +367,7 @@ pub(crate) fn send_to(
     }
     // SAFETY: every pointer in `message` is to a local or an argument that outlives the call; the
     // kernel only reads through them.
-    let sent =
-        unsafe { libc::sendmsg(fd.as_raw_fd(), &message, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) };
+    let sent = unsafe { libc::sendmsg(fd.as_raw_fd(), &message, flags) };
     usize::try_from(sent).map_err(|_| Error::last_os_error())
 }
 

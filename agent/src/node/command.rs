@@ -114,6 +114,7 @@ commands! { n:
         n.cluster.config.update(file);
         crate::logging::set_level(n.cluster.config.log_level);
         n.services.ingress_changed();
+        n.network.settings_changed(&n.cluster.config);
         n.pods.host.set_grants(&n.cluster.config, granted, &mut n.out);
         n.pump();
     };

@@ -32,7 +32,7 @@ impl Node {
 
     pub(super) fn apply_effects(&mut self) {
         while let Some(effect) = self.out.next_effect() {
-            let Self { cluster, network, pods, images, services, out, .. } = self;
+            let Self { cluster, pods, images, services, out, .. } = self;
             match effect {
                 Effect::Observe { claim, observed } => {
                     cluster.step_sched(sched::Input::Pod { claim: &claim, observed }, out);
@@ -62,7 +62,6 @@ impl Node {
                 Effect::FetchImage(digest) => images.fetch(digest, cluster, out),
                 Effect::ImageAdded(digest) => pods.image_changed(&digest, true),
                 Effect::ImageRemoved(digest) => pods.image_changed(&digest, false),
-                Effect::PrefixReady(v4, v6) => services.start_dns(v4, v6, network, out),
                 Effect::FailPods(reason) => pods.fail_all(&reason, out),
                 Effect::ServicesChanged => services.changed(),
                 Effect::Shutdown(input) => wiring::shutdown_step(self, input),

@@ -168,7 +168,7 @@ pub(crate) fn counters(
         slow_calls,
         slowest_us,
     } = cluster.socket_stats();
-    let netshim::names::Stats { questions, outside, failed } = services.dns_stats();
+    let netshim::names::Stats { questions, outside, failed } = network.overlay().dns_stats();
     let overlay = network.overlay().stats();
     let mut out = Exposition::default();
     let mut add = |name: &str, value: u64, help: &str| out.family(name, help).sample(&[], value);
@@ -222,6 +222,9 @@ pub(crate) fn counters(
     );
     add("overlay_sessions", overlay.sessions, "Overlay peers with an established session.");
     add("overlay_offload", overlay.gso.into(), "1 if UDP segmentation offload is on.");
+    add("overlay_threads", overlay.threads, "Threads that carry the pods' packets.");
+    let locked_us = overlay.locked_ns / 1_000;
+    add("overlay_locked_microseconds_total", locked_us, "Their time waiting for or holding locks.");
     for (counter, value) in &overlay.counts {
         add(
             &format!("overlay_{}_total", counter.name()),

@@ -143,6 +143,7 @@ pub struct Resources {
     pub granted: ::pods::grants::HostGrants,
     /// How writable layers are limited, for `quelea status`.
     pub layering: String,
+    pub overlay: Box<dyn netshim::overlay::Launcher>,
 }
 
 pub struct Node {
@@ -225,7 +226,7 @@ impl Node {
             host.set_grants(&cluster.config, granted, &mut out);
         }
         let mut node = Self {
-            network: Network::open(&cluster, maintenance)?,
+            network: Network::open(&cluster, (!maintenance).then_some(resources.overlay))?,
             pods: LocalPods::new(&cluster, registry, host),
             usage: Usage::new(store.clone(), channels.layers),
             images: Images::new(store, channels.orders),
@@ -240,7 +241,7 @@ impl Node {
             machine,
             out,
         };
-        node.services.begin(&node.cluster, &node.network, &mut node.out);
+        node.services.begin(&node.cluster, &node.network);
         node.pods.host.set_devices(Inventory::load(&cdi::DIRECTORIES), &mut node.out);
         node.recover(resources.adopted, resources.remains)?;
         Ok(node)
@@ -264,7 +265,8 @@ impl Node {
         self.publish_record();
         for pod in adopted {
             self.network.restore_address(&pod.claim, &pod.checkpoint, &mut self.out);
-            self.pods.adopt(pod, &self.network, &self.machine.shutdown, &mut self.out);
+            let parts = (&self.cluster, &self.network);
+            self.pods.adopt(pod, parts, &self.machine.shutdown, &mut self.out);
             self.services.changed();
             self.apply_effects();
         }
@@ -315,7 +317,7 @@ impl Node {
         self.machine.heartbeat(now_us, &self.cluster, &self.pods, &mut self.out);
         self.apply_effects();
         let Self { cluster, network, pods, usage, images, volumes, machine, out, .. } = self;
-        network.check_paths(out);
+        network.check_overlay(out);
         network.review_paths(cluster, out);
         if (now_us / 1_000_000).is_multiple_of(cluster.batch_factor()) {
             network.review_distances(cluster, out);
@@ -348,9 +350,12 @@ impl Node {
         let startable = services.update(cluster, network, pods, out);
         #[cfg(test)]
         if out.is_empty() {
-            services.assert_current(cluster, network, pods, out);
+            services.assert_current(cluster, network, pods);
         }
         sites.update(cluster, network, pods, services, out);
+        if services.updates > 0 {
+            network.commit_overlay(out);
+        }
         startable.into_iter().for_each(|claim| self.prepare_pod(claim));
         if self.out.is_record_stale() {
             self.publish_record();
@@ -407,6 +412,7 @@ impl Handler for Node {
     fn tick_gossip(&mut self) -> bool {
         let now_us = self.cluster.clock.now_us();
         self.cluster.tick_gossip(now_us, &mut self.out);
+        self.network.overlay().renew(wiring::lease::running_us(self.cluster.gossip()));
         !self.out.is_empty() || self.out.is_record_stale() || self.machine.is_heartbeat_due(now_us)
     }
 
@@ -524,6 +530,7 @@ impl Handler for Node {
         let exit = self.machine.exit()?;
         self.pump();
         self.cluster.flush();
+        self.network.overlay().renew(wiring::lease::STOPPED_US);
         Some(exit)
     }
 }

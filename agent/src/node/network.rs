@@ -18,9 +18,8 @@ use identity::Credentials;
 use netshim::Overlay;
 use netshim::ipam::{self, Ipam, PodAddresses, Prefix4};
 use netshim::keys::{Psk, PublicKey, SecretKey};
-use netshim::overlay::{Config, Gso, LINK_MTU_MIN, Peer};
+use netshim::overlay::{Config, Gso, Host, InProcess, LINK_MTU_MIN, Launcher, MTU_DEFAULT, Peer};
 use netshim::podnet::HostConfig;
-use pods::worker::POD_MTU;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use sched::NodeRecord;
@@ -71,14 +70,18 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Starts the data thread.
-    pub(super) fn open(cluster: &Cluster, maintenance: bool) -> anyhow::Result<Self> {
+    /// Binds the overlay's sockets, or takes them from its process. A node in maintenance has no
+    /// `launcher`.
+    pub(super) fn open(
+        cluster: &Cluster,
+        launcher: Option<Box<dyn Launcher>>,
+    ) -> anyhow::Result<Self> {
         let credentials = &cluster.credentials;
         let info = &credentials.info;
         let ipam = Ipam::new(cluster.name(), &info.id_bytes()?, info.pods()?);
-        let overlay = match maintenance {
-            true => open_idle_overlay(credentials, &ipam)?,
-            false => open_overlay(&cluster.config, credentials, &ipam)?,
+        let overlay = match launcher {
+            None => open_idle_overlay(credentials, &ipam)?,
+            Some(launcher) => open_overlay(&cluster.config, credentials, &ipam, launcher)?,
         };
         Ok(Self {
             ipam,
@@ -209,8 +212,9 @@ impl Network {
             prefix4: Some(prefix),
             prefix6: self.ipam.prefix6(),
             overlay6: self.ipam.overlay6(),
-            mtu: POD_MTU,
+            mtu: self.overlay.mtu(),
             offload: true,
+            multi_queue: self.overlay.has_workers(),
         }
     }
 
@@ -227,11 +231,11 @@ impl Network {
         self.set_up(prefix, cluster, out);
     }
 
-    /// Gives the data thread and the host their addresses. Pods start only after that.
+    /// Gives the overlay and the host their addresses. Pods start only after that.
     fn set_up(&mut self, prefix: Prefix4, cluster: &Cluster, out: &mut Outbox) {
         let prefix6 = self.ipam.prefix6();
-        let result = self.overlay.set_prefixes(Some(prefix), prefix6);
-        if let Err(error) = result.and_then(|()| self.set_up_host(prefix, out)) {
+        self.overlay.set_prefixes(Some(prefix), prefix6);
+        if let Err(error) = self.set_up_host(prefix, out) {
             let condition = Condition::PodNetworkFailed { error: error.to_string() };
             out.replace_conditions(&[ConditionReason::PodNetworkFailed], vec![condition]);
             self.retry = Some((prefix, cluster.clock.now_us() + RETRY_US));
@@ -243,7 +247,9 @@ impl Network {
             let (route, range) = (route.to_string(), self.ipam.range().to_string());
             out.add_condition(Condition::PodRangeRouteConflict { route, range });
         }
-        out.push(Effect::PrefixReady(prefix, prefix6));
+        if let Err(error) = self.overlay.serve_names(prefix.gateway(), prefix6.gateway()) {
+            out.add_condition(Condition::DnsFailed { error: error.to_string() });
+        }
         self.addresses = Some(PodAddresses::new(prefix, prefix6));
         out.push(Effect::ServicesChanged);
         let (ipv4, ipv6) = (prefix.to_string(), prefix6.to_string());
@@ -264,7 +270,7 @@ impl Network {
         self.peers_stale = true;
     }
 
-    /// Gives the data thread its peers. Keys come from certified records and prefixes from claims,
+    /// Gives the overlay its peers. Keys come from certified records and prefixes from claims,
     /// never from a node's own record: a compromised node could attract another's packets.
     pub(super) fn update_peers(&mut self, cluster: &Cluster, out: &mut Outbox) {
         let now_us = cluster.clock.now_us();
@@ -286,22 +292,33 @@ impl Network {
                 let (name, machine) = (name.clone(), listed.ip());
                 Some(Peer { name, public_key, endpoint, machine, nat, prefix4, prefix6 })
             });
-        let result = self.overlay.set_peers(peers.collect());
-        match result {
-            Ok(refused) => {
-                for peer in refused {
-                    let (node, error) = (peer.name.to_string(), peer.why.to_string());
-                    out.event(format!("node/{node}"), Event::OverlayPeerRejected { node, error });
-                }
-            }
-            Err(error) => {
-                out.add_condition(Condition::OverlayUpdateFailed { error: error.to_string() })
-            }
+        for peer in self.overlay.set_peers(peers.collect()) {
+            let (node, error) = (peer.name.to_string(), peer.why.to_string());
+            out.event(format!("node/{node}"), Event::OverlayPeerRejected { node, error });
         }
     }
 
-    /// Sets a condition for the nodes that even packets of the minimum MTU do not reach.
-    pub(super) fn check_paths(&self, out: &mut Outbox) {
+    /// Lets this agent's tables replace those that the overlay process has from the previous one.
+    pub(super) fn commit_overlay(&self, out: &mut Outbox) {
+        if let Err(error) = self.overlay.commit() {
+            out.add_condition(Condition::OverlayFailed { error: error.to_string() });
+        }
+    }
+
+    pub(super) fn settings_changed(&self, config: &NodeConfig) {
+        // The setting has been checked.
+        let _ = self.overlay.set_mtu(config.pod_mtu.unwrap_or(MTU_DEFAULT));
+    }
+
+    /// Reports restarts of the overlay process, and the nodes that even packets of the minimum MTU
+    /// do not reach.
+    pub(super) fn check_overlay(&self, out: &mut Outbox) {
+        let (exit, failure) = self.overlay.take_failure();
+        if let Some(error) = exit.filter(|_| !out.has_condition(ConditionReason::OverlayFailed)) {
+            out.event("network", Event::OverlayRestarted { error });
+        }
+        let failure = failure.map(|error| Condition::OverlayFailed { error });
+        out.replace_conditions(&[ConditionReason::OverlayFailed], Vec::from_iter(failure));
         match path_mtu_condition(&self.overlay.narrow_paths()) {
             Some(condition) => {
                 out.set_condition(&condition);
@@ -311,33 +328,40 @@ impl Network {
     }
 }
 
-/// Starts the data thread with the node's certified key.
+/// Opens the overlay with the node's certified key.
 fn open_overlay(
     config: &NodeConfig,
     credentials: &Credentials,
     ipam: &Ipam,
+    launcher: Box<dyn Launcher>,
 ) -> anyhow::Result<Overlay> {
     let key = SecretKey::from_bytes(credentials.overlay_key()?);
     let bind = config.listen_addr(config.overlay_addr());
-    let settings =
-        Config { machine: config.address, ..overlay_config(bind, key, credentials, ipam) };
-    let overlay = Overlay::spawn(settings).with_context(|| {
-        format!("the overlay cannot use UDP {bind}: is another agent running on this machine?")
-    })?;
-    // The run directory lives as long as pods do, so their connections survive the agent.
+    let settings = Config {
+        machine: config.address,
+        mtu: config.pod_mtu.unwrap_or(MTU_DEFAULT),
+        workers: crate::overlay::workers()?,
+        ..overlay_config(bind, key, credentials, ipam)
+    };
+    // The run directory lives as long as pods do, so their connections survive any process.
     let path = config.run.join("flows");
     let file = fs::File::options().create(true).read(true).write(true).truncate(false).open(&path);
-    overlay.persist_flows(file.with_context(|| format!("cannot open {}", path.display()))?)?;
-    Ok(overlay)
+    let flows = Some(file.with_context(|| format!("cannot open {}", path.display()))?);
+    let host = Host { launcher, build: ingress::control::build(), flows };
+    Overlay::open(settings, host).with_context(|| {
+        format!("the overlay cannot use UDP {bind}: is another agent running on this machine?")
+    })
 }
 
-/// A data thread for a node in maintenance. It needs no disk and no port that may be in use.
+/// An overlay without pods for a node in maintenance. It needs no disk, no further process and no
+/// port that may be in use.
 fn open_idle_overlay(credentials: &Credentials, ipam: &Ipam) -> anyhow::Result<Overlay> {
     let mut rng = StdRng::try_from_rng(&mut rand::rngs::SysRng)
         .context("cannot get random bytes from the kernel")?;
     let key = SecretKey::generate(&mut rng);
     let bind = SocketAddr::from(([127, 0, 0, 1], 0));
-    Overlay::spawn(Config { gso: Gso::Off, ..overlay_config(bind, key, credentials, ipam) })
+    let host = Host { launcher: Box::new(InProcess::default()), build: String::new(), flows: None };
+    Overlay::open(Config { gso: Gso::Off, ..overlay_config(bind, key, credentials, ipam) }, host)
         .context("cannot start the overlay network thread")
 }
 
@@ -355,13 +379,14 @@ fn overlay_config(
         // Must grow with every start. If the clock went back, handshakes are refused until it has
         // passed the old value.
         boot: setup::host::wall_ms(),
-        mtu: POD_MTU,
+        mtu: MTU_DEFAULT,
         range4: ipam.range(),
         prefix4: None,
         prefix6: ipam.prefix6(),
         overlay6: ipam.overlay6(),
         egress: false,
         gso: Gso::Auto,
+        workers: 1,
     }
 }
 

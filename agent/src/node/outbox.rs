@@ -7,7 +7,6 @@ use compact::{BTreeMap, BTreeSet};
 use crossbeam_channel::{Sender, TrySendError};
 use events::{Condition, ConditionReason, Entry, Impact};
 use journal::Journal;
-use netshim::addr::{Prefix4, Prefix6};
 use pods::worker::Job;
 use sched::{ClaimRecord, PodObservation};
 use setup::host::Clock;
@@ -57,8 +56,6 @@ pub(super) enum Effect {
     FetchImage(String),
     ImageAdded(String),
     ImageRemoved(String),
-    /// Pods get addresses from these prefixes now.
-    PrefixReady(Prefix4, Prefix6),
     /// Fails every local pod with this reason; each is started again.
     FailPods(String),
     /// An input of DNS, services or published ports has changed.

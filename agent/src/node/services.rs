@@ -22,12 +22,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use compact::{BTreeMap, BTreeSet};
-use events::Condition;
-use netshim::addr::{Prefix4, Prefix6};
-use netshim::names::{Directory, Server, SharedDirectory, SiteNames};
+use netshim::names::{Directory, SharedDirectory, SiteNames};
 use netshim::policy::Rules;
 use netshim::service::{Table, TableUpdate};
-use pods::worker::{Job, POD_MTU};
+use pods::worker::Job;
 use records::Key;
 use sched::spec::Allow;
 use wiring::ports::{Conflicts, Firewall};
@@ -63,15 +61,14 @@ const FAILOVER_US: u64 = 15_000_000;
 pub(crate) struct Services {
     /// The directory that the DNS server answers from.
     shelf: Arc<SharedDirectory>,
-    dns: Option<Server>,
     backlog: Backlog,
     /// No update runs before this time.
     paused_until_us: u64,
     /// Counts the updates.
     pub(super) updates: u64,
-    /// As last given to the data thread.
+    /// As last given to the overlay.
     table: Table,
-    /// As last given to the data thread.
+    /// As last given to the overlay.
     pub(super) rules: Rules,
     /// `None` after a namespace's default has changed.
     policy: Option<Policy>,
@@ -120,33 +117,26 @@ struct Edge {
 }
 
 impl Services {
-    /// Gives the data thread its first table, so that it does not refuse the first packets.
-    pub(super) fn begin(&mut self, cluster: &Cluster, network: &Network, out: &mut Outbox) {
-        let table = self.table_without_services(cluster, network);
-        match network.overlay().set_services(table.clone()) {
-            Ok(()) => self.table = table,
-            Err(error) => {
-                out.add_condition(Condition::ServiceUpdateFailed { error: error.to_string() })
-            }
-        }
+    /// Gives the overlay its first table, so that it does not refuse the first packets.
+    pub(super) fn begin(&mut self, cluster: &Cluster, network: &Network) {
+        self.table = self.table_without_services(cluster, network);
+        network.overlay().set_services(self.table.clone());
+        // The overlay keeps the previous agent's tables until the first update.
+        self.schedule_update();
     }
 
     pub(crate) fn directory(&self) -> Arc<Directory> {
         self.shelf.get()
     }
 
-    pub(super) fn set_site_names(&self, names: SiteNames) {
+    pub(super) fn set_site_names(&self, names: SiteNames, network: &Network) {
         self.shelf.update(|directory| directory.sites = Arc::new(names));
+        network.overlay().update_names(&self.shelf, None);
     }
 
-    pub(super) fn dns_stats(&self) -> netshim::names::Stats {
-        self.dns.as_ref().map(Server::stats).unwrap_or_default()
-    }
-
-    /// The readings of the name server, the ingress and the relay for IPv6.
+    /// The readings of the ingress and the relay for IPv6.
     pub(super) fn limits(&self) -> Vec<limits::Reading> {
-        let dns = self.dns.iter().flat_map(Server::limits);
-        dns.chain(self.ingress.limits()).chain(self.edge.ipv6.limit()).collect()
+        self.ingress.limits().chain(self.edge.ipv6.limit()).collect()
     }
 
     /// Schedules an update of ports, ingress and DNS clients. Changed apps schedule their own.
@@ -231,28 +221,6 @@ impl Services {
         due.chain(self.failover.until_us).min().map(|at| at.max(self.paused_until_us))
     }
 
-    /// Starts the DNS server at the gateway address of these prefixes, replacing the previous one.
-    pub(super) fn start_dns(
-        &mut self,
-        prefix4: Prefix4,
-        prefix6: Prefix6,
-        network: &Network,
-        out: &mut Outbox,
-    ) {
-        // The previous server's address is no longer this node's.
-        self.dns = None;
-        let (ip4, ip6) = (prefix4.gateway(), prefix6.gateway());
-        let started = Server::start(ip4, ip6, POD_MTU, self.shelf.clone());
-        let connected = started.and_then(|(server, tun)| {
-            network.overlay().set_names(tun)?;
-            Ok(server)
-        });
-        match connected {
-            Ok(server) => self.dns = Some(server),
-            Err(error) => out.add_condition(Condition::DnsFailed { error: error.to_string() }),
-        }
-    }
-
     /// Hands over what has changed, if an update is due. Returns the pods that may start now.
     pub(super) fn update(
         &mut self,
@@ -268,7 +236,7 @@ impl Services {
         let began = Instant::now();
         self.failover.until_us.take_if(|until_us| *until_us <= cluster.clock.now_us());
         self.apps_changed(self.failover.lost.expired(cluster.clock.now_us()));
-        self.update_apps(cluster, network, pods, out);
+        self.update_apps(cluster, network, pods);
         if !self.backlog.rest.is_empty() {
             (self.backlog.is_due, self.paused_until_us) = (true, 0);
             return Vec::new();
@@ -298,13 +266,7 @@ impl Services {
         self.start_gate.release(&self.rules, self.backlog.taken_us, cluster, pods, out)
     }
 
-    fn update_apps(
-        &mut self,
-        cluster: &Cluster,
-        network: &Network,
-        pods: &LocalPods,
-        out: &mut Outbox,
-    ) {
+    fn update_apps(&mut self, cluster: &Cluster, network: &Network, pods: &LocalPods) {
         if self.backlog.rest.is_empty() || self.policy.is_none() {
             (self.backlog.rest, self.backlog.covers_all) = self.take_backlog(cluster);
             self.backlog.taken_us = cluster.clock.now_us();
@@ -340,6 +302,7 @@ impl Services {
                 };
             }
         });
+        network.overlay().update_names(&self.shelf, Some(&apps));
         self.backlog.patchable.note(&apps, &self.shelf.get(), cluster);
         // Rules must not be built from a new policy and old entries.
         let rules = is_last.then(|| Rules {
@@ -350,15 +313,11 @@ impl Services {
             ..policy.rules(&self.shelf.get(), cluster, network)
         });
         if let Some(rules) = rules.filter(|rules| *rules != self.rules) {
-            match network.overlay().set_rules(rules.clone()) {
-                Ok(()) => self.rules = rules,
-                Err(error) => {
-                    out.add_condition(Condition::NetworkPolicyFailed { error: error.to_string() })
-                }
-            }
+            network.overlay().set_rules(rules.clone());
+            self.rules = rules;
         }
         apps.iter().for_each(|key| self.index(key, cluster));
-        self.update_table(&apps, old_addresses, cluster, network, out);
+        self.update_table(&apps, old_addresses, cluster, network);
     }
 
     /// Returns the apps to update, and whether those are all. Drops the policy if it is outdated.
@@ -410,14 +369,13 @@ impl Services {
         }
     }
 
-    /// Sends the data thread the services of `apps`, which had `old_addresses` until now.
+    /// Sends the overlay the services of `apps`, which had `old_addresses` until now.
     fn update_table(
         &mut self,
         apps: &BTreeSet<AppKey>,
         mut old_addresses: BTreeSet<Ipv4Addr>,
         cluster: &Cluster,
         network: &Network,
-        out: &mut Outbox,
     ) {
         let mut changed = self.table_without_services(cluster, network);
         for (address, service) in table::services(apps, &self.shelf.get(), cluster) {
@@ -433,14 +391,8 @@ impl Services {
             return;
         }
         let update = TableUpdate { changed, removed: old_addresses.into_iter().collect() };
-        match network.overlay().update_services(update.clone()) {
-            Ok(()) => self.table.apply(update),
-            Err(error) => {
-                // The next update then covers all apps.
-                self.policy = None;
-                out.add_condition(Condition::ServiceUpdateFailed { error: error.to_string() });
-            }
-        }
+        network.overlay().update_services(update.clone());
+        self.table.apply(update);
     }
 
     /// Every test of a node also checks that an update of some apps equals one of all.
@@ -450,7 +402,6 @@ impl Services {
         cluster: &Cluster,
         network: &Network,
         pods: &LocalPods,
-        out: &mut Outbox,
     ) {
         if self.backlog.is_due || self.policy.is_none() {
             return;
@@ -461,9 +412,9 @@ impl Services {
         };
         let before = state(self);
         self.policy = None;
-        self.update_apps(cluster, network, pods, out);
+        self.update_apps(cluster, network, pods);
         while !self.backlog.rest.is_empty() {
-            self.update_apps(cluster, network, pods, out);
+            self.update_apps(cluster, network, pods);
         }
         assert_eq!(before, state(self));
     }

@@ -1,5 +1,5 @@
 //! This flock as a site: feeds [`sites::Site`], and hands its results to the gateway thread, the
-//! map, the data thread and the DNS server. In a flock without a site name it does nothing.
+//! map, the overlay and the DNS server. In a flock without a site name it does nothing.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Instant;
@@ -35,7 +35,7 @@ pub(crate) struct Sites {
     site: Site,
     gateway: Option<Gateway>,
     reports: Reports,
-    /// As last given to the data thread and the DNS server.
+    /// As last given to the overlay and the DNS server.
     view: View,
     stale: bool,
     paused_until_us: u64,
@@ -146,14 +146,11 @@ impl Sites {
     }
 
     fn apply_view(&mut self, view: View, network: &Network, services: &Services, out: &mut Outbox) {
-        if view.table != self.view.table && network.overlay().set_sites(view.table.clone()).is_err()
-        {
-            // The data thread's queue is full.
-            self.stale = true;
-            return;
+        if view.table != self.view.table {
+            network.overlay().set_sites(view.table.clone());
         }
         if view.names != self.view.names {
-            services.set_site_names(view.names.clone());
+            services.set_site_names(view.names.clone(), network);
         }
         for site in &view.sites {
             let was_up = |old: &SiteSummary| old.name == site.name && !old.links.is_empty();

@@ -245,6 +245,7 @@ impl Rig {
             machine: own,
             granted: HostGrants::open(&config.grants, None),
             layering: String::new(),
+            overlay: Box::new(netshim::overlay::InProcess::default()),
         };
         let shared = ServerState {
             core: Core::new(call_sender, waker),

@@ -25,6 +25,9 @@ const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
 const RTM_NEWROUTE: u16 = 24;
 const RTM_DELROUTE: u16 = 25;
+const RTM_NEWQDISC: u16 = 36;
+const TCA_KIND: u16 = 1;
+const TC_H_ROOT: u32 = u32::MAX;
 const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
 const IFLA_MTU: u16 = 4;
@@ -94,6 +97,15 @@ impl Rtnetlink {
         if let Some(segments) = settings.gso_max_segments {
             request.attribute(IFLA_GSO_MAX_SEGS, &segments.to_ne_bytes());
         }
+        self.execute(request)
+    }
+
+    /// Lets a link send without a queueing discipline. It fails if the link has any but the default.
+    pub fn qdisc_add_noqueue(&mut self, index: u32) -> io::Result<()> {
+        let mut request = Request::new(RTM_NEWQDISC, NLM_F_CREATE | NLM_F_EXCL);
+        // A `tcmsg`: the family, the link, the handle, the parent, and a field for filters.
+        request.bytes([0, index, 0, TC_H_ROOT, 0].map(u32::to_ne_bytes).as_flattened());
+        request.attribute(TCA_KIND, b"noqueue\0");
         self.execute(request)
     }
 

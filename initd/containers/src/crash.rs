@@ -20,7 +20,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use crate::sys::crash::{self as ring, RING_BYTES, SLOT_BYTES};
 
 /// In the run directory. Processes of two builds share it, so another layout needs another name.
-const NAME: &str = "crashes.v1";
+pub const NAME: &str = "crashes.v1";
 /// Helpers get no environment, and some no spare descriptor. So the agent keeps the file open under
 /// this number, where its children find it through `/proc`.
 const AGENT_FD: RawFd = 63;

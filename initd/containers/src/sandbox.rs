@@ -13,6 +13,7 @@ pub enum Helper {
     Ingress,
     Decompressor,
     Exchange,
+    Overlay,
 }
 
 /// A profile of these calls; all others fail with ENOSYS. Names of other architectures are skipped.

@@ -22,8 +22,17 @@ pub const OVERLAY4: Range4 = Range4(Prefix4 { net: 0x6440_0000, len: 10 });
 
 /// A cluster's IPv4 pod range. The first fifteen sixteenths are node prefixes; the last sixteenth
 /// holds service addresses.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "Prefix4")]
 pub struct Range4(Prefix4);
+
+impl TryFrom<Prefix4> for Range4 {
+    type Error = RangeError;
+
+    fn try_from(prefix: Prefix4) -> Result<Self, RangeError> {
+        Self::new(prefix)
+    }
+}
 
 /// Why a prefix cannot be a pod range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -188,13 +188,16 @@ impl Flow {
         u64::from(((now_us / 1_000) as u32).wrapping_sub(self.opened_ms)) * 1_000
     }
 
+    /// Whether a service's client is its own replica. Only such replies go to a service address.
+    pub(super) fn is_hairpin(&self) -> bool {
+        matches!(self.kind, Kind::Client { .. }) && self.client.0 == self.backend.0
+    }
+
     /// The source that the replica sees: the client's own address, unless that is also the
     /// replica's.
     pub(crate) fn seen(&self) -> Place {
         match self.kind {
-            Kind::Client { front, .. } if self.client.0 == self.backend.0 => {
-                (front.0, self.seen_port)
-            }
+            Kind::Client { front, .. } if self.is_hairpin() => (front.0, self.seen_port),
             _ => (self.client.0, self.seen_port),
         }
     }

@@ -1,11 +1,11 @@
-//! The file that keeps the connection table across agent restarts and upgrades: a header, and one
+//! The file that keeps the connection table across restarts and upgrades: a header, and one
 //! record for each entry, at the entry's position.
 
 use std::net::Ipv4Addr;
 
 use compact::Sort as _;
 
-use super::{CLOCK_START_S, Connections, Direction, ENDED, Flow, Kind, State};
+use super::{CLOCK_START_S, Connections, Direction, ENDED, Flow, Kind, State, shard_of};
 use crate::forwarding::{End, PodId};
 use crate::service::Place;
 use crate::wire::PROTOCOL_TCP;
@@ -25,7 +25,7 @@ pub struct ConnectionEntry {
     pub ending: bool,
 }
 
-/// The connections to services in a file of [`crate::Overlay::persist_flows`].
+/// The connections to services in the file of [`crate::overlay::Host::flows`].
 pub fn kept(file: &[u8]) -> impl Iterator<Item = ConnectionEntry> {
     records(file).filter_map(|record| {
         let flow = Flow::parse(record, 0, CLOCK_START_S)?;
@@ -42,6 +42,20 @@ pub fn kept(file: &[u8]) -> impl Iterator<Item = ConnectionEntry> {
             ending: flow.ended != 0,
         })
     })
+}
+
+/// Divides a file into one for each shard. Release 0.5 has translated ports without regard to
+/// shards, so such a connection may be in two, one for each direction.
+pub(crate) fn split(file: &[u8], shards: usize) -> Vec<Vec<u8>> {
+    let mut parts = vec![head().to_vec(); shards];
+    for record in records(file) {
+        let Some(flow) = Flow::parse(record, 0, CLOCK_START_S) else { continue };
+        let [request, reply] = [flow.client.1, flow.seen_port].map(|port| shard_of(port, shards));
+        for shard in [request].into_iter().chain((reply != request).then_some(reply)) {
+            parts.get_mut(shard).into_iter().for_each(|part| part.extend_from_slice(record));
+        }
+    }
+    parts
 }
 
 /// The first keepalive probe after a restart waits for the node's pods and sessions.
@@ -82,6 +96,17 @@ impl Connections {
             }
         }
         self.file = Some(Changes { positions: Vec::new(), is_blank: true });
+        self.is_changed = true;
+    }
+
+    /// Says that so many tables share the file, and with it the records that release 0.5 reads.
+    /// Each but the first also has its header there.
+    pub(crate) fn share_file(&mut self, tables: u32) {
+        self.front_len = FRONT_LEN / tables - u32::from(tables > 1);
+    }
+
+    pub(crate) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.is_changed)
     }
 
     /// Release 0.5 reads only the file's first records. So that going back to it keeps them, an
@@ -120,6 +145,7 @@ impl Connections {
     }
 
     pub(super) fn mark_changed(&mut self, at: u32) {
+        self.is_changed = true;
         if let Some(changes) = &mut self.file {
             changes.positions.push(at);
         }

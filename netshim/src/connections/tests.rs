@@ -31,7 +31,7 @@ fn segment(flags: u8) -> Option<Segment> {
 /// A table with its file and its clock.
 struct Rig {
     table: Connections,
-    counters: Arc<Counters>,
+    counters: CountersRef,
     file: Vec<u8>,
     /// The seconds since boot, and those at which the agent started.
     now_s: u64,
@@ -40,7 +40,7 @@ struct Rig {
 
 impl Rig {
     fn new(capacity: u32) -> Self {
-        let counters = Arc::<Counters>::default();
+        let counters = CountersRef::default();
         let mut table = Connections::new(capacity, counters.clone());
         table.front_len = table.front_len.min(capacity / 4);
         table.restore(0, 0, &[]);
@@ -79,7 +79,7 @@ impl Rig {
         (0..).find(|n| !self.connect(&flow(0, owner, *n, PROTOCOL_TCP))).unwrap()
     }
 
-    /// Lets time pass as the data thread does, and returns the probed flows.
+    /// Lets time pass as the overlay does, and returns the probed flows.
     fn wait(&mut self, seconds: u64) -> Vec<Flow> {
         let (mut probed, end_us) = (Vec::new(), self.now_us() + seconds * S);
         let mut now_us = self.now_us();
@@ -416,12 +416,12 @@ fn established_connections_are_in_the_part_of_the_file_that_release_0_5_reads() 
 fn a_translated_port_keeps_its_lowest_bits() {
     let mut rig = Rig::new(4_096);
     for (port, node) in
-        [80, 700, 40_001].into_iter().flat_map(|port| (0..20).map(move |n| (port, n)))
+        [80, 700, 40_001].into_iter().flat_map(|port| (0..12).map(move |n| (port, n)))
     {
         let kind = Kind::Replica { gateway: Ipv4Addr::new(10, 0, node, 1) };
         let flow = Flow::new(0, kind, PROTOCOL_TCP, (([203, 0, 113, 9].into(), port), REPLICA));
         let seen = rig.table.insert(0, flow).unwrap().1.seen_port;
         assert_eq!((seen & SHARD_MASK, seen == port), (port & SHARD_MASK, node == 0));
     }
-    assert_eq!(rig.table.len(), 60);
+    assert_eq!(rig.table.len(), 36);
 }

@@ -42,7 +42,13 @@ fn path(egress: bool) -> Path {
     let mut pods = Pods::default();
     pods.insert(pod(1, 2)).unwrap();
     pods.insert(pod(1, 3)).unwrap();
-    Path { routes: Routes::new(own(egress), &peers), pods, host: true, names: true, mtu: 1_400 }
+    Path {
+        routes: Routes::new(own(egress), &peers).into(),
+        pods,
+        host: true,
+        names: true,
+        mtu: 1_400,
+    }
 }
 
 fn inner(source: &str, destination: &str) -> Inner {

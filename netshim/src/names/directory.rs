@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use abi::dns::{A, AAAA, ANY, PTR, RecordData, SRV, TXT};
 use compact::BTreeMap;
+use serde::{Deserialize, Serialize};
 
 use crate::addr::Prefix4;
 use crate::service::Backend;
@@ -31,7 +32,7 @@ pub struct Directory {
     pub sites: Arc<super::SiteNames>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct App {
     /// Its own address, if it has one.
     pub address: Option<Ipv4Addr>,

@@ -33,8 +33,11 @@ use super::backlog::{self, Backlog, Client, Request, has_share};
 pub(super) const PENDING_MAX: usize = 256;
 /// The limit on clients that wait for those queries; further ones are queued too.
 const WAITING_MAX: usize = 2_048;
-/// The cache size. The pod that has added most loses its oldest entry.
-pub(super) const CACHE_MAX: usize = 512;
+/// The bounds of the cache size. The pod that has added most loses its oldest entry.
+pub(super) const CACHE_MIN: usize = 512;
+const CACHE_MAX: usize = 32_768;
+/// The machine's memory for each answer that the cache may have.
+const MEMORY_BYTES_PER_ANSWER: u64 = 2 << 20;
 /// The cap on a cached answer's TTL.
 const TTL_S_MAX: u32 = 300;
 /// The cap for negative answers.
@@ -133,6 +136,9 @@ pub(super) struct Forwarder {
     cache: HashMap<Vec<u8>, CacheEntry>,
     /// The keys of the cache, each counted for the pod that has added it.
     cache_owners: FairTable<Vec<u8>>,
+    cache_len_max: usize,
+    /// A full cache is searched for expired answers once a second.
+    next_sweep_us: u64,
     backlog: Backlog,
     /// The queries that have timed out in the backlog.
     timeouts: Reading,
@@ -144,12 +150,25 @@ pub(super) struct Forwarder {
     quickest: usize,
 }
 
+/// The answers that a machine with this much memory caches.
+pub(super) fn cache_len_for(memory_bytes: u64) -> usize {
+    ((memory_bytes / MEMORY_BYTES_PER_ANSWER) as usize).clamp(CACHE_MIN, CACHE_MAX)
+}
+
 impl Default for Forwarder {
     fn default() -> Self {
+        Self::new(CACHE_MIN)
+    }
+}
+
+impl Forwarder {
+    pub(super) fn new(cache_len_max: usize) -> Self {
         Self {
+            cache_len_max,
+            next_sweep_us: 0,
             pending: BTreeMap::new(),
             cache: HashMap::new(),
-            cache_owners: FairTable::new(Limit::DnsCache, CACHE_MAX),
+            cache_owners: FairTable::new(Limit::DnsCache, cache_len_max),
             backlog: Backlog::default(),
             timeouts: Reading::new(Limit::DnsQueries, PENDING_MAX),
             overflows: Reading::new(Limit::DnsBacklog, backlog::BYTES_MAX),
@@ -158,9 +177,7 @@ impl Default for Forwarder {
             quickest: 0,
         }
     }
-}
 
-impl Forwarder {
     pub(super) fn readings(&self) -> [Reading; 3] {
         let active = self.pending.values().filter(|it| !it.waiting.is_empty()).count();
         [
@@ -436,7 +453,8 @@ impl Forwarder {
         if let Some(old) = self.cache.remove(question) {
             self.cache_owners.remove(old.id);
         }
-        if self.cache.len() >= CACHE_MAX {
+        if self.cache.len() >= self.cache_len_max && now_us >= self.next_sweep_us {
+            self.next_sweep_us = now_us + 1_000_000;
             for (_, expired) in self.cache.extract_if(|_, entry| entry.until_us <= now_us) {
                 self.cache_owners.remove(expired.id);
             }
@@ -763,7 +781,8 @@ mod tests {
                 false,
             );
         }
-        assert_eq!(rig.0.cache.len(), CACHE_MAX);
+        assert_eq!(rig.0.cache.len(), CACHE_MIN);
+        assert_eq!([128 << 20, 8 << 30, 1 << 40].map(cache_len_for), [512, 4_096, 32_768]);
     }
 
     #[test]

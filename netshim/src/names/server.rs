@@ -6,15 +6,15 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use abi::dns::{self, Query, Rcode, RecordData};
 use abi::resolv::{ResolvConf, SERVERS_MAX};
 use compact::BTreeMap;
-use limits::Reading;
+use limits::Limit;
 use mio::net::{TcpListener, UdpSocket};
 use mio::{Events, Interest, Poll, Token, Waker};
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -22,11 +22,14 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use super::backlog::Client;
 use super::connections::Connections;
 use super::directory::Resolution;
-use super::forward::{Action, CLIENT_TIMEOUT_US, Forwarder, PENDING_MAX, failed, refused};
-use super::resolvers::HostResolvers;
+use super::forward::{
+    Action, CLIENT_TIMEOUT_US, Forwarder, PENDING_MAX, cache_len_for, failed, refused,
+};
 use super::{Directory, SharedDirectory};
 use crate::forwarding::{NAMES_PORT, RESOLVER};
+use crate::overlay::MTU_DEFAULT;
 use crate::podnet::{self, PodConfig};
+use crate::status::Status;
 use crate::{Error, sys};
 
 const WAKE: Token = Token(0);
@@ -45,26 +48,15 @@ const STACK_BYTES: usize = 256 << 10;
 /// The connect timeout for an upstream. It allows one SYN retransmission (RFC 6298).
 const CONNECT: Duration = Duration::from_millis(1_500);
 
-/// A node's name server. Dropping it ends its threads, and with them its network namespace.
-pub struct Server {
+/// The limits that pods share, in the order of the status's gauges.
+pub(crate) const LIMITS: [Limit; 4] =
+    [Limit::DnsQueries, Limit::DnsBacklog, Limit::DnsCache, Limit::DnsConnections];
+
+/// A node's name server. Dropping it ends its thread.
+pub(crate) struct Server {
     stop: Arc<AtomicUsize>,
     waker: Arc<Waker>,
     thread: Option<JoinHandle<()>>,
-    stats: Arc<Counts>,
-}
-
-#[derive(Debug, Default)]
-struct Counts {
-    questions: AtomicU64,
-    outside: AtomicU64,
-    failed: AtomicU64,
-    /// The forwarder's limits after the latest turn.
-    forwarder: Mutex<Option<[Reading; 3]>>,
-    connections: Mutex<Connections>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The DNS server's counters since its start.
@@ -77,73 +69,59 @@ pub struct Stats {
     pub failed: u64,
 }
 
+/// Makes the server's namespace, with these addresses and 127.0.0.11. Returns its TUN, two UDP
+/// sockets and a TCP listener.
+///
+/// # Errors
+/// As [`podnet::create`]; [`Error::Bind`].
+pub(crate) fn open(ip4: Ipv4Addr, ip6: Ipv6Addr) -> Result<[OwnedFd; 4], Error> {
+    let net = podnet::create(&PodConfig {
+        ip4,
+        ip6,
+        mtu: MTU_DEFAULT,
+        offload: false,
+        multi_queue: false,
+        low_ports: false,
+        resolver: false,
+        netns: None,
+    })?;
+    // Each address has its own socket, because a reply must come from the queried address.
+    let ([first, second], tcp) = podnet::listen(&net.netns, [ip4, RESOLVER], NAMES_PORT)?;
+    Ok([net.tun, first.into(), second.into(), tcp.into()])
+}
+
 impl Server {
-    /// Makes the namespace and starts to answer at these addresses, which are the gateway's, and at
-    /// 127.0.0.11. Also returns the TUN for [`crate::Overlay::set_names`].
-    ///
-    /// # Errors
-    /// As [`podnet::create`]; [`Error::Bind`], [`Error::Thread`].
-    pub fn start(
-        ip4: Ipv4Addr,
-        ip6: Ipv6Addr,
-        mtu: u16,
+    /// Starts to answer on the descriptors of [`open`].
+    pub(crate) fn start(
+        fds: &[OwnedFd],
         shelf: Arc<SharedDirectory>,
-    ) -> Result<(Self, OwnedFd), Error> {
-        let net = podnet::create(&PodConfig {
-            ip4,
-            ip6,
-            mtu,
-            offload: false,
-            low_ports: false,
-            resolver: false,
-            netns: None,
-        })?;
-        // Each address has its own socket, because a reply must come from the queried address.
-        let (udp, tcp) = podnet::listen(&net.netns, [ip4, RESOLVER], NAMES_PORT)?;
-        let thread_error = |op| move |errno| Error::Thread { op, errno };
-        let poll = Poll::new().map_err(thread_error("create an epoll instance"))?;
-        let waker = Waker::new(poll.registry(), WAKE).map_err(thread_error("create an eventfd"))?;
-        let (waker, stop) = (Arc::new(waker), Arc::new(AtomicUsize::new(0)));
-        let stats = Arc::new(Counts::default());
-        let (mut udp, mut tcp) = (udp.map(UdpSocket::from_std), TcpListener::from_std(tcp));
-        let registry = poll.registry();
-        let mut watched = registry.register(&mut tcp, TCP, Interest::READABLE);
+        status: Status,
+    ) -> io::Result<Self> {
+        let [_, first, second, tcp] = fds else { return Err(ErrorKind::InvalidInput.into()) };
+        let mut udp = [first.try_clone()?, second.try_clone()?].map(UdpSocket::from);
+        let (mut tcp, poll) = (TcpListener::from(tcp.try_clone()?), Poll::new()?);
+        let (waker, stop) =
+            (Arc::new(Waker::new(poll.registry(), WAKE)?), Arc::<AtomicUsize>::default());
+        poll.registry().register(&mut tcp, TCP, Interest::READABLE)?;
         for (at, socket) in udp.iter_mut().enumerate() {
-            let token = Token(UDP + at);
-            watched = watched.and_then(|()| registry.register(socket, token, Interest::READABLE));
+            poll.registry().register(socket, Token(UDP + at), Interest::READABLE)?;
         }
-        watched.map_err(thread_error("watch the name server's sockets"))?;
         let server = Loop {
             poll,
             udp,
             tcp,
+            host: shelf.resolvers(),
             shelf,
             stop: stop.clone(),
-            stats: stats.clone(),
+            status,
+            connections: Connections::default(),
             start: Instant::now(),
-            forwarder: Forwarder::default(),
+            forwarder: Forwarder::new(cache_len_for(sys::memory_bytes())),
             sockets: BTreeMap::new(),
-            host: HostResolvers::default(),
             random: SystemRandom::new(),
         };
-        let thread = std::thread::Builder::new()
-            .name("names".into())
-            .stack_size(STACK_BYTES)
-            .spawn(move || server.run())
-            .map_err(thread_error("start the name server"))?;
-        Ok((Self { stop, waker, thread: Some(thread), stats }, net.tun))
-    }
-
-    pub fn stats(&self) -> Stats {
-        let Counts { questions, outside, failed, .. } = &*self.stats;
-        let [questions, outside, failed] = [questions, outside, failed].map(|c| c.load(Relaxed));
-        Stats { questions, outside, failed }
-    }
-
-    /// The readings of the limits that pods share.
-    pub fn limits(&self) -> impl Iterator<Item = Reading> + use<> {
-        let forwarder = lock(&self.stats.forwarder).clone();
-        forwarder.into_iter().flatten().chain([lock(&self.stats.connections).reading()])
+        let thread = std::thread::Builder::new().name("names".into()).stack_size(STACK_BYTES);
+        Ok(Self { stop, waker, thread: Some(thread.spawn(move || server.run())?) })
     }
 }
 
@@ -163,12 +141,13 @@ struct Loop {
     tcp: TcpListener,
     shelf: Arc<SharedDirectory>,
     stop: Arc<AtomicUsize>,
-    stats: Arc<Counts>,
+    status: Status,
+    connections: Connections,
     start: Instant,
     forwarder: Forwarder,
     /// One socket per forwarded query and upstream, so that a spoofer must guess the port.
     sockets: BTreeMap<(u64, usize), UdpSocket>,
-    host: HostResolvers,
+    host: Arc<ResolvConf>,
     random: SystemRandom,
 }
 
@@ -182,10 +161,14 @@ impl Loop {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut more = [false; 2];
         while self.stop.load(Relaxed) == 0 {
-            let readings = self.forwarder.readings();
-            *lock(&self.stats.forwarder) = Some(readings);
+            let connections = self.connections.reading();
+            // Their threads do not say when they end.
+            let recount = (connections.used > 0).then_some(IDLE);
+            let readings = self.forwarder.readings().into_iter().chain([connections]);
+            self.status.names.limits.iter().zip(readings).for_each(|(gauge, it)| gauge.set(&it));
             let due = self.forwarder.next_deadline();
             let due = due.map(|at| Duration::from_micros(at.saturating_sub(self.now_us())));
+            let due = due.into_iter().chain(recount).min();
             let timeout = if more.contains(&true) { Some(Duration::ZERO) } else { due };
             match self.poll.poll(&mut events, timeout) {
                 Ok(()) => {}
@@ -193,6 +176,7 @@ impl Loop {
                 // epoll itself failed: nothing can be served any more.
                 Err(_) => return,
             }
+            self.host = self.shelf.resolvers();
             for event in &events {
                 match event.token() {
                     WAKE => {}
@@ -211,7 +195,7 @@ impl Loop {
             }
             let now_us = self.now_us();
             let Some(due_us) = self.forwarder.next_deadline() else { continue };
-            let (mut next, resolvers) = (Vec::new(), self.host.get().servers.len());
+            let (mut next, resolvers) = (Vec::new(), self.host.servers.len());
             if due_us <= now_us {
                 self.forwarder.timer(now_us, resolvers, &mut next);
             }
@@ -238,7 +222,7 @@ impl Loop {
                 // An ICMP error to an earlier answer: its pod is gone.
                 Err(_) => continue,
             };
-            self.stats.questions.fetch_add(1, Relaxed);
+            self.status.names.questions.fetch_add(1, Relaxed);
             let bytes = buffer.get(..len).unwrap_or_default();
             let short = match answer(&directory, from.addr.ip(), bytes, false) {
                 Answer::Local(answer) => {
@@ -246,19 +230,19 @@ impl Loop {
                     continue;
                 }
                 Answer::Ignore => continue,
-                Answer::Short if self.host.get().search.is_empty() => {
+                Answer::Short if self.host.search.is_empty() => {
                     self.send_reply(from, &refused(bytes, Rcode::NxDomain));
                     continue;
                 }
                 Answer::Short => true,
                 Answer::Forward => false,
             };
-            self.stats.outside.fetch_add(1, Relaxed);
+            self.status.names.outside.fetch_add(1, Relaxed);
             let (mut id, now_us, mut next) = ([0; 2], self.now_us(), Vec::new());
             // This cannot fail once the kernel's pool is seeded. If it did, the port would still be
             // unpredictable.
             let _ = self.random.fill(&mut id);
-            let ResolvConf { servers, search, .. } = self.host.get();
+            let ResolvConf { servers, search, .. } = &*self.host;
             let search = short.then_some(search.as_slice());
             self.forwarder.forward(now_us, (from, bytes), id, servers.len(), search, &mut next);
             self.act(next);
@@ -277,11 +261,11 @@ impl Loop {
                 match next {
                     Action::Reply(to, answer) => {
                         let failed = dns::rcode(&answer) == Some(Rcode::ServFail as u8);
-                        self.stats.failed.fetch_add(u64::from(failed), Relaxed);
+                        self.status.names.failed.fetch_add(u64::from(failed), Relaxed);
                         self.send_reply(to, &answer);
                     }
                     Action::Send { token, resolver, query } => {
-                        let to = self.host.get().servers.get(resolver).copied();
+                        let to = self.host.servers.get(resolver).copied();
                         if to.is_none_or(|to| self.send((token, resolver), to, &query).is_err()) {
                             // No route, or refused at once.
                             self.failed((token, resolver), &mut all);
@@ -337,7 +321,7 @@ impl Loop {
         while let Some(socket) = self.sockets.get(&number) {
             match socket.recv(&mut buffer) {
                 Ok(len) => {
-                    let (now_us, resolvers) = (self.now_us(), self.host.get().servers.len());
+                    let (now_us, resolvers) = (self.now_us(), self.host.servers.len());
                     let reply = buffer.get(..len).unwrap_or_default();
                     self.forwarder.on_reply(now_us, number, reply, resolvers, &mut next);
                 }
@@ -352,14 +336,14 @@ impl Loop {
     }
 
     fn failed(&mut self, number: (u64, usize), next: &mut Vec<Action>) {
-        let (now_us, resolvers) = (self.now_us(), self.host.get().servers.len());
+        let (now_us, resolvers) = (self.now_us(), self.host.servers.len());
         self.forwarder.failed(now_us, number, resolvers, next);
     }
 
     fn accept(&mut self) {
         while let Ok((stream, from)) = self.tcp.accept() {
-            let Some(client) = lock(&self.stats.connections).admit(from.ip()) else { continue };
-            let (shelf, resolvers) = (self.shelf.clone(), self.host.get().clone());
+            let Some(client) = self.connections.admit(from.ip()) else { continue };
+            let (shelf, resolvers) = (self.shelf.clone(), self.host.clone());
             let thread = std::thread::Builder::new().name("names-tcp".into());
             let serve = move || drop(serve_tcp(stream.into(), *client, &shelf, &resolvers));
             // On an error the client sees the connection close.

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use abi::dns::{A, ANY, RecordData};
 use compact::BTreeMap;
+use serde::{Deserialize, Serialize};
 
 use super::Directory;
 use super::directory::{DOMAIN, Resolution};
@@ -14,7 +15,7 @@ use crate::sites::{self, LOCAL};
 const ADDRESS_TTL_S: u32 = 5;
 
 /// One app of another site.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteApp {
     pub address: Option<Ipv4Addr>,
     /// The slot, alias and readiness of each replica.
@@ -22,7 +23,7 @@ pub struct RemoteApp {
 }
 
 /// The imported names.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteNames {
     /// The name of this site; empty in a flock that is none.
     pub local: String,

@@ -1,4 +1,4 @@
-//! Notices when the data thread serves only one conversation, whose ends are two tenants. Short
+//! Notices when a worker serves only one conversation, whose ends are two tenants. Short
 //! turns and queues would then protect nobody, and cost about a tenth more CPU time.
 
 use super::fair_queue::Tenant;

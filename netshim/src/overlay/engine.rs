@@ -1,7 +1,7 @@
-//! The packet pipeline, which combines routing, sessions and offloads. It does no IO itself and
-//! writes through [`Ports`].
+//! One worker's packet pipeline, which combines routing, sessions and offloads. It does no IO
+//! itself and writes through [`Ports`].
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -10,18 +10,20 @@ use limits::Limit;
 use rand::Rng;
 
 use super::fair_queue::Tenant;
-use crate::connections::{self, Connections};
-use crate::counters::{Count, Counters, DropReason};
-use crate::forwarding::{End, Path, PodId, Verdict, icmp};
+use super::tables::{Snapshot, Tables};
+use super::{MTU_DEFAULT, MTU_MAX};
+use crate::connections::Key;
+use crate::counters::{Count, DropReason};
+use crate::forwarding::{End, Path, Verdict, icmp};
 use crate::fragments::{self, Reassembly};
 use crate::gauges::Owner;
 use crate::gso::{Coalescer, LargePacket, OriginalHeaders, PushResult, open_checksum};
 use crate::keys::PublicKey;
 use crate::mss;
-use crate::pmtu::Paths;
-use crate::policy::{Policy, Rules};
-use crate::service::Services;
-use crate::session::{Bucket, Output, PathSignal, PeerId, SealError, Sessions};
+use crate::policy::Policy;
+use crate::service::{ShardAccess, Table};
+use crate::session::{Bucket, Lane, Output, PeerId};
+use crate::status::CountersRef;
 use crate::wire::{
     self, DATA_HEADER_LEN, DATA_OVERHEAD, GSO_NONE, Inner, META_LEN, Meta, PROTOCOL_TCP, TAG_LEN,
     VnetHdr,
@@ -30,8 +32,10 @@ use crate::wire::{
 mod admit;
 mod arrivals;
 mod batch;
+mod lanes;
 mod local;
 mod path;
+mod peers;
 mod pieces;
 mod recent;
 mod sites;
@@ -41,9 +45,12 @@ mod uplink;
 
 use arrivals::Clients;
 pub(super) use arrivals::Run;
+pub(super) use batch::BATCH_MAX_BYTES;
 use batch::Batch;
-pub(super) use batch::{BATCH_MAX_BYTES, BATCH_MAX_SEGMENTS};
+use lanes::Lanes;
 use path::Fit;
+use peers::PeerViews;
+pub(super) use peers::Peers;
 use pieces::Pieces;
 pub(super) use sites::Border;
 use translate::Route;
@@ -70,12 +77,12 @@ pub(super) enum SendResult {
     Failed,
 }
 
-/// The engine's outputs: the UDP socket and the TUNs.
+/// The engine's outputs: the UDP sockets and the TUNs.
 pub(super) trait Ports {
     /// Sends datagrams of `segment` bytes each, the last may be shorter.
-    fn send(&mut self, to: SocketAddr, bytes: &[u8], segment: usize) -> SendResult;
+    fn send(&mut self, to: (Lane, SocketAddr), bytes: &[u8], segment: usize) -> SendResult;
     /// What has been sent but has not left the machine, with the kernel's overhead.
-    fn unsent_bytes(&self) -> usize;
+    fn unsent_bytes(&mut self) -> usize;
     /// Writes a packet to a TUN that takes headers: `head`, then ranges of `buffer`.
     fn write(
         &mut self,
@@ -90,37 +97,39 @@ pub(super) trait Ports {
 }
 
 pub(super) struct Engine<R> {
+    /// This and the next four are parts of the latest [`Snapshot`].
     pub(super) path: Path,
-    pub(super) sessions: Sessions,
-    pub(super) services: Services,
     policy: Policy,
-    /// `None` in a flock that is no site.
-    sites: Option<Box<crate::sites::Table>>,
-    /// Set in the engine of a gateway's links.
-    pub(super) border: Option<Box<Border>>,
-    pub(super) counters: Arc<Counters>,
+    services: Arc<Table>,
+    sites: Option<Arc<crate::sites::Table>>,
+    border: Option<Arc<Border>>,
+    peers: PeerViews,
+    flows: ShardAccess,
+    lanes: Lanes,
+    /// A bit for each shard that this worker cleans up after a change of the tables.
+    own_shards: u16,
+    pub(super) counters: CountersRef,
     rng: R,
     coalescer: Coalescer,
-    /// The service flow of the packet being coalesced.
-    following: Option<u32>,
+    /// The service flow of the packet being coalesced: its client's port and its key.
+    following: Option<(u16, Key)>,
     batch: Batch,
     /// Whose packets are being handled, and are in the batch.
     tenant: Tenant,
     uplink: Uplink,
     clients: Clients,
-    pub(super) paths: Paths,
-    /// Probes that are due.
-    probes: Vec<(PeerId, usize)>,
     pieces: Pieces,
     reassembly: Reassembly,
     /// The IP id of the last packet that was fragmented for a peer.
     fragment_id: u16,
     /// The latest time passed in.
     pub(super) now_us: u64,
-    /// Sessions were opened or closed since this flag was cleared.
-    pub(super) sessions_changed: bool,
-    /// News about paths, until the data thread takes it.
-    pub(super) signals: Vec<(PublicKey, PathSignal)>,
+    /// The agent's lease has run out, so pods that must not run twice have no network.
+    pub(super) is_fencing: bool,
+    /// Sessions or paths have changed since this flag was cleared.
+    pub(super) has_news: bool,
+    /// The control messages from other sites, until the worker takes them.
+    pub(super) messages: Vec<(PublicKey, Vec<u8>)>,
     query_buckets: BTreeMap<End, Bucket>,
     icmp_buckets: BTreeMap<End, Bucket>,
     icmp: Vec<u8>,
@@ -130,26 +139,38 @@ pub(super) struct Engine<R> {
 }
 
 impl<R: Rng> Engine<R> {
+    /// The engine of the worker with this number, of so many. With `None` it is the only one, and
+    /// has no lanes.
     pub(super) fn new(
-        path: Path,
-        sessions: Sessions,
-        counters: Arc<Counters>,
+        tables: &Tables,
+        worker: Option<(u8, u8)>,
+        counters: CountersRef,
         mut rng: R,
         memory_bytes: u64,
     ) -> Self {
-        let connections =
-            Connections::new(connections::capacity_for(memory_bytes), counters.clone());
-        let queue_bytes = queue_bytes_max(memory_bytes);
+        let ((number, workers), queue_bytes) =
+            (worker.unwrap_or((0, 1)), queue_bytes_max(memory_bytes));
         counters.limit(Limit::SendQueue).set_max(queue_bytes as u64);
+        counters.limit(Limit::ReceiveQueue).set_max(queue_bytes as u64);
         counters.limit(Limit::DnsRate).set_max(QUERIES_BURST.into());
-        let paths = Paths::new(usize::from(path.mtu) + DATA_OVERHEAD);
+        let Snapshot { path, keys, policy, services, sites, border } = tables.snapshot.clone();
+        let mut peers = PeerViews::new(tables.peers.clone(), number);
+        peers.set_keys(keys);
+        let mut flows = ShardAccess::new(tables.flows.shards.clone());
+        let own =
+            (number..).step_by(workers.into()).take_while(|n| usize::from(*n) < flows.shards.len());
+        let own_shards = own.fold(0, |bits, shard| bits | 1 << shard);
+        (flows.due_us, flows.watched) = (Some(0), own_shards);
         Self {
             path,
-            sessions,
-            services: Services::new(connections),
-            policy: Policy::default(),
-            sites: None,
-            border: None,
+            policy,
+            services,
+            sites,
+            border,
+            peers,
+            flows,
+            lanes: Lanes::new(worker.map(|_| number), workers),
+            own_shards,
             counters,
             clients: Clients::new(rng.next_u64(), queue_bytes),
             rng,
@@ -158,21 +179,42 @@ impl<R: Rng> Engine<R> {
             batch: Batch::new(),
             tenant: Tenant::Tun(End::Host),
             uplink: Uplink::new(queue_bytes),
-            paths,
-            probes: Vec::new(),
             pieces: Pieces::default(),
             reassembly: Reassembly::default(),
-            fragment_id: 0,
+            fragment_id: u16::from(number) << 12,
             now_us: 0,
-            sessions_changed: false,
+            is_fencing: false,
+            has_news: false,
+            messages: Vec::new(),
             icmp_buckets: BTreeMap::new(),
             icmp: Vec::new(),
-            signals: Vec::new(),
             query_buckets: BTreeMap::new(),
             flat: Vec::new(),
             outputs: Vec::new(),
             frame: 0,
         }
+    }
+
+    /// Routes by a new snapshot. It removes the connections that this has ended.
+    pub(super) fn install(&mut self, snapshot: Snapshot, ports: &mut impl Ports) {
+        self.flush(ports);
+        let Snapshot { path, keys, policy, services, sites, border } = snapshot;
+        if !Arc::ptr_eq(&path.routes, &self.path.routes) {
+            self.icmp_buckets.clear();
+        }
+        (self.path, self.policy, self.services) = (path, policy, services);
+        (self.sites, self.border) = (sites, border);
+        self.peers.set_keys(keys);
+        self.pieces.retain(|peer| self.peers.key(peer).is_some());
+        self.query_buckets
+            .retain(|end, _| matches!(end, End::Pod(id) if self.path.pods.get(*id).is_some()));
+        self.flows.watched |= self.own_shards;
+        self.maintain_connections(self.now_us, ports);
+    }
+
+    /// The key of the peer that has this number now.
+    pub(super) fn peer_key(&self, peer: PeerId) -> Option<PublicKey> {
+        self.peers.key(peer)
     }
 
     /// Says whose packets come next.
@@ -183,26 +225,21 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    pub(super) fn set_rules(&mut self, rules: Rules, ports: &mut impl Ports) {
-        self.services.forget_parties(self.now_us, self.policy.set(rules));
-        self.maintain_connections(self.now_us, ports);
-    }
-
-    /// Forgets a pod and its connections, and returns its number.
-    pub(super) fn remove_pod(&mut self, addr: IpAddr, ports: &mut impl Ports) -> Option<PodId> {
-        let id = self.path.pods.find(addr)?;
-        self.services.forget_pod(self.now_us, self.path.pods.get(id)?.ip4);
-        self.path.pods.remove(addr);
-        self.query_buckets.remove(&End::Pod(id));
-        self.maintain_connections(self.now_us, ports);
-        Some(id)
-    }
-
     /// Updates the counters that say how full the limits are.
-    pub(super) fn report(&self) {
-        self.services.connections.report();
+    pub(super) fn report(&mut self) {
         self.reassembly.report(&self.counters);
         self.counters.limit(Limit::SendQueue).set_used(self.uplink.bytes() as u64);
+        self.flows.timer.report(&self.counters);
+        self.peers.shared.timer.report(&self.counters);
+    }
+
+    /// Whether packets wait for the link.
+    pub(super) fn has_unsent(&self) -> bool {
+        self.uplink.bytes() > 0
+    }
+
+    fn is_fenced(&self, end: End) -> bool {
+        self.is_fencing && matches!(end, End::Pod(id) if self.path.pods.exclusive.contains(&id))
     }
 
     /// Handles a packet from a pod's or the host's TUN, preceded by its vnet header if the TUN uses
@@ -229,7 +266,9 @@ impl<R: Rng> Engine<R> {
         let Some(inner) = Inner::parse(packet) else {
             return self.counters.dropped(DropReason::Malformed);
         };
-        if !inner.fragment {
+        if self.is_fenced(from) {
+            self.counters.dropped(DropReason::Fenced);
+        } else if !inner.fragment {
             self.route_from_tun(now_us, from, header, inner, packet, ports);
         } else if header.needs_checksum || header.gso_type != GSO_NONE {
             self.counters.dropped(DropReason::BadOffload);
@@ -270,8 +309,10 @@ impl<R: Rng> Engine<R> {
         let Some(way) = way else { return };
         let len = packet.len();
         let is_oversized = large.is_none() && len > usize::from(self.path.mtu);
-        let is_large =
-            large.is_some() || is_oversized && fragments::may_fragment(from, &inner, packet);
+        let may_fragment = large.is_none()
+            && len > usize::from(MTU_DEFAULT.min(self.path.mtu))
+            && fragments::may_fragment(from, &inner, packet);
+        let is_large = large.is_some() || may_fragment;
         let verdict = match way.to {
             Some(to) => self.path.pass(from, to, &inner, len, is_large),
             None => match self.route_across_sites(now_us, from, &mut inner, packet, open) {
@@ -283,14 +324,20 @@ impl<R: Rng> Engine<R> {
                 }
             },
         };
+        if let Verdict::Forward(End::Peer(_)) = verdict {
+            self.lanes.choose(now_us, from, &inner, len);
+        }
         match verdict {
             Verdict::Drop(why) => self.counters.dropped(why),
+            Verdict::Forward(to) if self.is_fenced(to) => self.counters.dropped(DropReason::Fenced),
             Verdict::Refuse(why, reason) => {
                 self.counters.dropped(why);
                 way.restore(packet, &mut inner, open);
                 self.refuse(now_us, from, reason, &inner, packet, ports);
             }
-            Verdict::Forward(End::Peer(peer)) if is_oversized => {
+            Verdict::Forward(End::Peer(peer))
+                if is_oversized || may_fragment && self.has_default_mtu(peer) =>
+            {
                 wire::decrement_ttl(packet);
                 self.in_fragments(now_us, peer, &header, &inner, packet, ports);
             }
@@ -309,11 +356,11 @@ impl<R: Rng> Engine<R> {
                 wire::decrement_ttl(packet);
                 match (to, large) {
                     (End::Peer(peer), Some(large)) => {
-                        self.large_to_peer(now_us, peer, fit, &large, packet, ports);
+                        self.large_to_peer(peer, fit, &large, packet, ports);
                     }
                     (End::Peer(peer), None) => {
                         self.clamp(peer, &inner, packet, open);
-                        self.single_to_peer(now_us, peer, fit, &header, &inner, packet, ports);
+                        self.single_to_peer(peer, fit, &header, &inner, packet, ports);
                     }
                     (_, Some(large)) => self.local(to, large.header(), packet, ports),
                     (_, None) => self.single_to_local(to, &header, &inner, packet, ports),
@@ -357,7 +404,6 @@ impl<R: Rng> Engine<R> {
 
     fn large_to_peer(
         &mut self,
-        now_us: u64,
         peer: PeerId,
         fit: Fit,
         large: &LargePacket,
@@ -373,7 +419,7 @@ impl<R: Rng> Engine<R> {
             if let Fit::Pieces(room) = fit {
                 let mut segment = vec![0; len];
                 if heads.write(packet, index, &mut segment).is_some() {
-                    self.in_pieces(now_us, peer, true, &segment, room, ports);
+                    self.in_pieces(peer, true, &segment, room, ports);
                 }
                 continue;
             }
@@ -384,13 +430,12 @@ impl<R: Rng> Engine<R> {
                 frame: self.frame,
                 index: index as u16,
             };
-            self.seal_to(now_us, peer, meta, len, ports, |out| heads.write(packet, index, out));
+            self.send_to(peer, meta, len, ports, |out| heads.write(packet, index, out));
         }
     }
 
     fn single_to_peer(
         &mut self,
-        now_us: u64,
         peer: PeerId,
         fit: Fit,
         header: &VnetHdr,
@@ -402,26 +447,25 @@ impl<R: Rng> Engine<R> {
             return self.counters.dropped(DropReason::BadOffload);
         };
         if let Fit::Pieces(room) = fit {
-            return self.in_pieces(now_us, peer, partial_checksum, packet, room, ports);
+            return self.in_pieces(peer, partial_checksum, packet, room, ports);
         }
         let meta = Meta { partial_checksum, ..Meta::WHOLE };
-        self.seal_to(now_us, peer, meta, packet.len(), ports, |out| {
+        self.send_to(peer, meta, packet.len(), ports, |out| {
             (out.len() == packet.len()).then(|| out.copy_from_slice(packet))
         });
     }
 
-    /// Seals one inner packet, written by `fill`, into the batch.
-    fn seal_to(
+    /// Adds one inner packet, written by `fill`, to the batch. That is sealed as a whole.
+    fn send_to(
         &mut self,
-        now_us: u64,
         peer: PeerId,
         meta: Meta,
         len: usize,
         ports: &mut impl Ports,
         fill: impl FnOnce(&mut [u8]) -> Option<()>,
     ) {
-        let total = DATA_OVERHEAD + len;
-        if !self.batch.fits(peer, total) {
+        let (to, total) = ((peer, self.lanes.wanted), DATA_OVERHEAD + len);
+        if !self.batch.fits(to, total) {
             self.flush(ports);
         }
         let Some(datagram) = self.batch.room(total) else {
@@ -433,15 +477,7 @@ impl<R: Rng> Engine<R> {
         if fill(inner).is_none() {
             return self.counters.dropped(DropReason::BadOffload);
         }
-        match self.sessions.seal(now_us, peer, datagram) {
-            Ok(()) => self.batch.commit(peer, total),
-            Err(SealError::NoSession) => {
-                let plain = datagram.get(DATA_HEADER_LEN..total - TAG_LEN).unwrap_or_default();
-                let lost = self.sessions.hold(peer, plain);
-                self.counters.dropped_many(DropReason::PendingFull, lost);
-            }
-            Err(SealError::Impossible) => self.counters.dropped(DropReason::NoPeer),
-        }
+        self.batch.commit(to, total);
     }
 
     fn route_from_peer(
@@ -491,7 +527,8 @@ impl<R: Rng> Engine<R> {
         let Some(inner) = Inner::parse(packet) else {
             return self.counters.dropped(DropReason::Malformed);
         };
-        if packet.len() > usize::from(self.path.mtu) {
+        // The peer's pods may have a larger MTU than this node's.
+        if packet.len() > usize::from(MTU_MAX) {
             self.counters.dropped(DropReason::TooBig);
         } else if !inner.fragment {
             self.deliver(now_us, peer, meta, (inner, range), buffer, ports);
@@ -523,6 +560,9 @@ impl<R: Rng> Engine<R> {
         self.clamp(peer, &inner, packet, meta.partial_checksum);
         let verdict = self.route_from_peer(now_us, peer, &mut inner, packet, meta.partial_checksum);
         let to = match verdict {
+            Verdict::Forward(to) if self.is_fenced(to) => {
+                return self.counters.dropped(DropReason::Fenced);
+            }
             Verdict::Forward(to) => to,
             Verdict::Drop(why) => return self.counters.dropped(why),
             Verdict::Refuse(why, reason) => {
@@ -559,10 +599,9 @@ impl<R: Rng> Engine<R> {
     /// When [`Engine::timer`] is due.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         let deadlines = [
-            self.sessions.next_deadline(),
-            self.paths.next_deadline(),
+            self.peers.next_deadline(),
             self.reassembly.next_deadline(),
-            self.connections_deadline(),
+            self.flows.due_us,
             self.uplink.next_deadline(),
             self.clients.next_deadline(),
         ];
@@ -572,57 +611,61 @@ impl<R: Rng> Engine<R> {
     /// Does what is due.
     pub(super) fn timer(&mut self, now_us: u64, ports: &mut impl Ports) {
         self.now_us = now_us;
-        if self.sessions.next_deadline().is_some_and(|at| at <= now_us) {
-            self.sessions.timer(now_us, &mut self.rng, &mut self.outputs);
-            self.sessions_changed = true;
+        self.peers.release(now_us);
+        if self.peers.is_shared_due(now_us) {
+            let mut peers = self.peers.shared.lock();
+            if peers.sessions.next_deadline().is_some_and(|at| at <= now_us) {
+                let before = peers.sessions.up().count();
+                peers.sessions.timer(now_us, &mut self.rng, &mut self.outputs);
+                self.has_news |= peers.sessions.up().count() != before;
+            }
+            drop(peers);
             self.act(ports);
+            self.probe(now_us, ports);
         }
-        self.probe(now_us, ports);
         self.reassembly.expire(now_us, &self.counters);
         self.clients.expire(now_us);
-        self.maintain_connections(now_us, ports);
+        if self.flows.due_us.is_some_and(|at| at <= now_us) {
+            self.maintain_connections(now_us, ports);
+        }
         self.flush(ports);
         self.drain_uplink(ports);
     }
 
     pub(super) fn ping(&mut self, now_us: u64, peer: &PublicKey, ports: &mut impl Ports) {
-        self.sessions.ping(now_us, peer, &mut self.outputs);
+        self.peers.shared.lock().sessions.ping(now_us, peer, &mut self.outputs);
         self.act(ports);
-    }
-
-    /// Drops the state of peers that were removed or have moved.
-    pub(super) fn peers_changed(&mut self) {
-        let sessions = &self.sessions;
-        self.paths.set_peers(|peer| sessions.endpoint(peer));
-        self.pieces.retain(|peer| sessions.endpoint(peer).is_some());
-        self.icmp_buckets.clear();
-        self.sessions_changed = true;
     }
 
     fn act(&mut self, ports: &mut impl Ports) {
         for output in self.outputs.drain(..) {
             match output {
-                Output::Send { to, bytes } => match ports.send(to, &bytes, bytes.len()) {
-                    SendResult::Ok => {
-                        self.counters.add(Count::UdpTxCalls, 1);
-                        self.counters.add(Count::UdpTxDatagrams, 1);
-                        self.counters.add(Count::UdpTxBytes, bytes.len() as u64);
+                Output::Send { to, bytes } => {
+                    match ports.send((Lane::MAIN, to), &bytes, bytes.len()) {
+                        SendResult::Ok => {
+                            self.counters.add(Count::UdpTxCalls, 1);
+                            self.counters.add(Count::UdpTxDatagrams, 1);
+                            self.counters.add(Count::UdpTxBytes, bytes.len() as u64);
+                        }
+                        SendResult::TooBig => self.counters.dropped(DropReason::UnderlayMtu),
+                        SendResult::Full | SendResult::Failed => {
+                            self.counters.dropped(DropReason::SendFailed)
+                        }
                     }
-                    SendResult::TooBig => self.counters.dropped(DropReason::UnderlayMtu),
-                    SendResult::Full | SendResult::Failed => {
-                        self.counters.dropped(DropReason::SendFailed)
-                    }
-                },
+                }
                 Output::Up(peer) => {
-                    if let Some(endpoint) = self.sessions.endpoint(peer) {
-                        self.paths.up(self.now_us, peer, endpoint);
+                    self.peers.invalidate(peer);
+                    let Peers { sessions, paths, .. } = &mut *self.peers.shared.lock();
+                    if let Some(endpoint) = sessions.endpoint(peer) {
+                        paths.up(self.now_us, peer, endpoint);
                     }
-                    self.sessions_changed = true;
+                    self.has_news = true;
                     self.counters.add(Count::Handshakes, 1);
                 }
                 // The links between sites have a failure detector of their own.
+                Output::Path(..) if self.border.is_some() => {}
                 Output::Path(key, signal) => {
-                    self.signals.extend(self.border.is_none().then_some((key, signal)))
+                    self.has_news |= self.peers.shared.lock().signals.insert((key, signal));
                 }
                 Output::Dropped(why, packets) => self.counters.dropped_many(why, packets),
             }

@@ -1,4 +1,4 @@
-//! Shares the data thread's time between tenants. It does no IO itself, and reads through
+//! Shares a worker's time between tenants. It does no IO itself, and reads through
 //! [`Inputs`].
 //!
 //! A pod's TUN is a queue of its own, so it is read only in the pod's turn. The host's TUN and the
@@ -55,7 +55,7 @@ pub(super) enum Origin {
     Socket { from: SocketAddr, segment: usize },
 }
 
-/// The data thread's inputs.
+/// A worker's inputs.
 pub(super) trait Inputs {
     fn now_ns(&self) -> u64;
     /// Returns the length of what it has read. After `None`, the input is not read until it is
@@ -142,6 +142,11 @@ impl Turns {
             true => (!self.spare.is_empty()).then_some(self.spare_used_us + SPARE_US),
             false => Some(0),
         }
+    }
+
+    /// Whether packets have been read that are not routed yet.
+    pub(super) fn has_arrivals(&self) -> bool {
+        self.queue.bytes() > 0
     }
 
     pub(super) fn is_contended(&self, now_us: u64) -> bool {
@@ -241,7 +246,7 @@ impl Turns {
                         *now_ns = io.now_ns();
                     }
                     for Run { peer: id, lane, range } in runs.drain(..) {
-                        let Some(key) = engine.sessions.key(id) else { continue };
+                        let Some(key) = engine.peer_key(id) else { continue };
                         let sender = Sender::Peer { id, key, segment };
                         self.accept(lane, sender, (range, is_all), now_ns, engine, io);
                     }
@@ -309,7 +314,7 @@ fn route<R: Rng>(
         Sender::Tun { from, has_header } => {
             engine.tun_packet(now_us, from, has_header, bytes, ports)
         }
-        Sender::Peer { id, key, segment } if engine.sessions.key(id) == Some(key) => {
+        Sender::Peer { id, key, segment } if engine.peer_key(id) == Some(key) => {
             engine.deliver_run(now_us, id, (bytes, segment), ports);
         }
         Sender::Peer { .. } => engine.counters.dropped(DropReason::UnknownSession),

@@ -76,8 +76,6 @@ struct State {
     /// Whether a UDP port was ever published.
     datagrams: bool,
     table: nft::Table,
-    /// Whether the data thread has `mesh0`.
-    attached: bool,
     /// Why pods are cut off from the host and from egress.
     closed: Option<String>,
 }
@@ -92,7 +90,7 @@ pub struct CheckResult {
 }
 
 impl HostNetwork {
-    /// Creates or updates `mesh0` and its firewall, and attaches it to the data thread. Ports
+    /// Creates or updates `mesh0` and its firewall, and attaches it to the overlay. Ports
     /// published by an earlier agent are kept. If the kernel rejects the firewall, `mesh0` stays
     /// down and the result says why.
     ///
@@ -202,7 +200,6 @@ impl HostNetwork {
             repair_host(&config).and_then(|missing| {
                 let Some(missing) = missing else {
                     repaired.push("mesh0 was deleted".into());
-                    state.attached = false;
                     return state.open(&config, &overlay, guarded);
                 };
                 repaired.extend(missing);
@@ -215,7 +212,7 @@ impl HostNetwork {
         CheckResult { repaired, closed: state.closed.clone() }
     }
 
-    /// Stops watching, because the data thread is about to end.
+    /// Stops watching, because the overlay is about to end.
     pub fn release(&self) {
         *self.state() = State::default();
     }
@@ -309,15 +306,16 @@ impl State {
         if self.closed.is_some() {
             close_host()?;
             GuardedLinks::disable()?;
-            return overlay.set_egress(false);
+            overlay.set_egress(false);
+            return Ok(());
         }
-        // The data thread keeps `mesh0` for good; a later prefix only changes its addresses.
-        if self.attached {
+        // The overlay keeps `mesh0` for good; a later prefix only changes its addresses.
+        if overlay.has_host() {
             update_host(config)?;
         } else {
             overlay.set_host(host(config)?)?;
-            self.attached = true;
         }
-        overlay.set_egress(true)
+        overlay.set_egress(true);
+        Ok(())
     }
 }

@@ -7,7 +7,7 @@
 use super::{HOST_INTERFACE, HostConfig, index_of, open_netlink, route_failed};
 use crate::Error;
 
-/// Such a reply arrives on `mesh0` with an address of this machine (ip-sysctl.rst). The data thread
+/// Such a reply arrives on `mesh0` with an address of this machine (ip-sysctl.rst). The overlay
 /// has checked its source.
 const SYSCTLS: [(&str, &str); 2] = [("accept_local", "1"), ("rp_filter", "2")];
 

@@ -4,13 +4,15 @@
 use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 
+use serde::{Deserialize, Serialize};
+
 /// The distance of the nearest other site; replicas of the own flock are nearer.
 pub const REMOTE: u8 = 5;
 /// The greatest distance of a replica.
 pub const FAR: u8 = 11;
 
 /// A replica or an external address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backend {
     pub ip: Ipv4Addr,
     /// Its slot, or the index of its DNS label.
@@ -41,7 +43,7 @@ pub enum Condition {
 }
 
 /// One bit for each [`Condition`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conditions(u8);
 
 impl Backend {

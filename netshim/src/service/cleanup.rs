@@ -38,7 +38,8 @@ impl Services {
             return;
         }
         std::mem::swap(backends, orphans);
-        let services = self.table.services.values().chain(self.remote.values());
+        let remote = self.remote.iter().flat_map(|sites| sites.services.values());
+        let services = self.table.services.values().chain(remote);
         let listed = services.flat_map(|service| service.backends.iter());
         backends.extend(listed.filter_map(|backend| orphans.take(&backend.ip)));
         if !orphans.is_empty() {
@@ -54,9 +55,9 @@ impl Services {
 
     /// Stops admitting replies from and to these pods, so that the next ones with their addresses
     /// inherit no rights.
-    pub(crate) fn forget_parties(&mut self, now_us: u64, pods: Vec<Ipv4Addr>) {
+    pub(crate) fn forget_parties(&mut self, now_us: u64, pods: &[Ipv4Addr]) {
         if self.connections.has_direct() && !pods.is_empty() {
-            self.cleanup.parties.extend(pods.into_iter().map(|pod| (pod, now_us)));
+            self.cleanup.parties.extend(pods.iter().map(|pod| (*pod, now_us)));
             self.cleanup.left = self.connections.len();
         }
     }

@@ -31,7 +31,7 @@ fn end_of(ip: Ipv4Addr) -> Option<End> {
 pub fn service(bytes: &[u8]) {
     let Some((len, rest)) = bytes.split_first() else { return };
     let (file, ops) = rest.split_at((usize::from(*len) * 16).min(rest.len()));
-    let new = || Services::new(Connections::new(4_096, Arc::default()));
+    let new = || Services::new(Connections::new(4_096, Default::default()));
     let mut services = new();
     assert!(kept(file).count() <= file.len() / 32 + 1);
     services.restore(0, 0, file);
@@ -60,12 +60,12 @@ pub fn service(bytes: &[u8]) {
                 assert!(way != Outward::Full, "with so few");
             }
             2 => {
-                if let Some(at) = services.inward(now_us, &from, &back).and_then(|it| it.flow) {
-                    services.connections.advance(at, u32::from(flags));
+                if let Some(reply) = services.inward(now_us, &from, &back) {
+                    services.advance(reply.key, u32::from(flags));
                 }
             }
             3 => {
-                services.external_reply(now_us, &from, &back);
+                services.reply(now_us, &from, &back);
             }
             4 => {
                 let packet = packet((client, port), (replica, 80));
@@ -79,11 +79,11 @@ pub fn service(bytes: &[u8]) {
                 let backends = (0..6).map(|n| Backend::new(self::replica(n), takes(n))).collect();
                 let service = Service { backends, sticky: flags & 0x80 != 0, ..Service::default() };
                 let services_of = [(FRONT, service)].into();
-                services.set(Table {
+                services.set(Arc::new(Table {
                     services: services_of,
                     complete: time & 1 == 0,
                     ..Table::default()
-                });
+                }));
             }
         }
         services.clean_up(now_us);

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::connections::{ACK, FIN, RST, SYN};
 use crate::forwarding::PodId;
+use crate::session::PeerId;
 
 const FRONT: Place = (Ipv4Addr::new(10, 60, 0, 1), 80);
 const POD: End = End::Pod(PodId(2));
@@ -48,7 +49,7 @@ fn client(port: u16) -> Place {
 }
 
 fn services() -> Services {
-    Services::new(Connections::new(65_536, Arc::default()))
+    Services::new(Connections::new(65_536, Default::default()))
 }
 
 struct Rig(Services);
@@ -61,7 +62,7 @@ impl Rig {
     }
 
     fn set(&mut self, table: Table) -> Vec<Reset> {
-        self.0.set(table);
+        self.0.set(table.into());
         self.0.clean_up(11 * S)
     }
 
@@ -82,7 +83,7 @@ impl Rig {
         let answer = self.0.inward(now_us, &inner, &packet);
         assert_eq!(answer.map(|a| (a.from, a.to, a.end)), Some((FRONT, client(port), POD)));
         if let Some(End::Peer(peer)) = end_of(from) {
-            self.0.on_peer_packet(peer);
+            self.0.silent.on_packet(peer);
         }
     }
 }
@@ -283,7 +284,7 @@ fn connections_outlive_the_agent() {
     // The new agent knows no replica yet, which must not reset anything.
     assert!(later.set(Table::default()).is_empty());
     for (port, to) in (0..).zip(&at).filter(|(port, _)| *port != 7) {
-        let service = later.0.lookup(PROTOCOL_TCP, FRONT, false);
+        let service = later.0.table.lookup(PROTOCOL_TCP, FRONT, false);
         assert_eq!(service, None, "and still:");
         assert_eq!(later.send(6, port, ACK), Outward::To((*to, 80), None));
         later.answers(7, port, *to, ACK);
@@ -405,7 +406,7 @@ proptest! {
                     rig.0.external_request(now_us, gateway, ends, (&inner, &bytes)).unwrap();
                 }
                 5 => { rig.set(table((0..6).filter(|m| flags >> m & 1 == 0))); }
-                _ => rig.0.on_peer_packet(PeerId(u16::from(n))),
+                _ => rig.0.silent.on_packet(PeerId(u16::from(n))),
             }
             rig.0.connections.check();
         }
@@ -455,7 +456,7 @@ fn a_large_table_is_cleaned_in_slices_and_only_when_a_backend_has_gone() {
         let to = rig.opens(0, port);
         rig.answers(0, port, to, SYN | ACK);
     }
-    rig.0.set(table([2, 4, 5]));
+    rig.0.set(table([2, 4, 5]).into());
     assert!(!rig.0.needs_cleanup());
     let mut slices = vec![rig.set(table([2])).len()];
     // Another change comes in between.
@@ -481,4 +482,18 @@ fn the_next_pod_with_an_address_keeps_what_it_opens_during_the_cleanup() {
     }
     assert_eq!(rig.0.connections.len(), 1);
     rig.answers(2 * S, 3_000, replica(2), SYN | ACK);
+}
+
+impl Services {
+    fn external_reply(
+        &mut self,
+        now_us: u64,
+        inner: &Inner,
+        packet: &[u8],
+    ) -> Option<(Ipv4Addr, Place)> {
+        match self.reply(now_us, inner, packet)? {
+            Reply::External(gateway, client) => Some((gateway, client)),
+            Reply::Local(_) => None,
+        }
+    }
 }

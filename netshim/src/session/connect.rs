@@ -2,6 +2,7 @@
 //! [`super::handshake`]).
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use rand::{Rng, RngExt as _};
 
@@ -143,11 +144,11 @@ impl Sessions {
             initiation.respond(index, cipher).ok_or(DropReason::BadHandshake)?;
         let agreed =
             SessionParams { cipher, local_index: index, remote_index, initiator: false, split };
-        let session = Session::new(&agreed, now_us).ok_or(DropReason::BadHandshake)?;
+        let session = Session::new(agreed, now_us).ok_or(DropReason::BadHandshake)?;
         peer.last_initiation = Some((stamp, now_us));
         peer.macs.sign(&mut bytes, None);
-        if let Some(unused) = peer.next.replace(Box::new(session)) {
-            self.indexes.free(unused.local_index);
+        if let Some(unused) = peer.next.replace(Arc::new(session)) {
+            self.indexes.free(unused.local_index());
         }
         Ok(bytes)
     }
@@ -173,17 +174,17 @@ impl Sessions {
             attempt.initiated.read_response(message).ok_or(DropReason::BadHandshake)?;
         let agreed =
             SessionParams { cipher, local_index: index, remote_index, initiator: true, split };
-        let session = Session::new(&agreed, now_us).ok_or(DropReason::BadHandshake)?;
+        let session = Session::new(agreed, now_us).ok_or(DropReason::BadHandshake)?;
         peer.attempt = None;
         // The listed endpoint has answered.
         peer.roamed.take_if(|_| !peer.nat.follows_peer);
         (peer.unanswered_since_us, peer.heard_us) = (None, now_us);
-        let current = peer.current.replace(Box::new(session));
+        let current = peer.current.replace(Arc::new(session));
         // A session that the peer began meanwhile may still carry its packets.
         let former = match peer.next.take() {
             Some(next) => {
                 if let Some(old) = current {
-                    self.indexes.free(old.local_index);
+                    self.indexes.free(old.local_index());
                 }
                 Some(next)
             }
@@ -192,7 +193,7 @@ impl Sessions {
         if let Some(former) = former
             && let Some(older) = peer.previous.replace(former)
         {
-            self.indexes.free(older.local_index);
+            self.indexes.free(older.local_index());
         }
         out.push(Output::Up(id));
         if self.flush_pending(now_us, id, out) == 0 {

@@ -60,6 +60,11 @@ impl MacKeys {
         }
     }
 
+    /// It differs between receivers and between flock keys.
+    pub(super) fn fingerprint(&self) -> Mac {
+        self.mac1(b"fingerprint")
+    }
+
     fn mac1(&self, body: &[u8]) -> Mac {
         truncate(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.mac1), body))
     }

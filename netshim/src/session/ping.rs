@@ -5,6 +5,8 @@
 //!   kind, version, 0, 0 | the sender's key | the prober's time | the MACs of a handshake message
 //! ```
 
+use serde::{Deserialize, Serialize};
+
 use super::handshake::Mac;
 use super::{DatagramContent, Output, Sessions};
 use crate::counters::DropReason;
@@ -14,8 +16,8 @@ use crate::wire::{Kind, VERSION};
 /// A later answer may be a replay.
 const ANSWER_US: u64 = 10_000_000;
 
-/// What the data thread has learned about the path to a peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// What the overlay has learned about the path to a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PathSignal {
     /// A handshake had to be repeated.
     Stalled,

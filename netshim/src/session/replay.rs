@@ -1,68 +1,53 @@
-//! The anti-replay window (RFC 6479): a ring of words, so that it moves without shifting.
+//! The anti-replay window: a ring of words as in RFC 6479. Each word also holds its own position, so
+//! that one atomic operation changes it and workers need no lock.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+const WORDS: usize = 256;
+/// The counters in one word. Its other half is one more than their number divided by this.
+const WORD_PACKETS: u64 = 32;
 /// Packets behind the newest one that are still accepted once.
-pub(crate) const WINDOW_PACKETS: u64 = 8_192;
+#[cfg(test)]
+const WINDOW_PACKETS: u64 = (WORDS as u64 - 1) * WORD_PACKETS;
+/// The first counter whose position does not fit a word.
+const COUNTER_END: u64 = u32::MAX as u64 * WORD_PACKETS;
 
-/// One word more than the window, so that the newest word may be half-filled.
-const WORDS: usize = WINDOW_PACKETS as usize / 64 + 1;
-
-/// Which counters of a session were seen. Starts empty; 1 KiB.
-#[derive(Debug, Clone)]
-pub(crate) struct ReplayWindow {
-    /// One above the highest counter seen.
-    next: u64,
-    bits: [u64; WORDS],
-}
+/// Which counters of a lane were seen; 2 KiB.
+#[derive(Debug)]
+pub(crate) struct ReplayWindow([AtomicU64; WORDS]);
 
 impl Default for ReplayWindow {
     fn default() -> Self {
-        Self { next: 0, bits: [0; WORDS] }
+        Self([const { AtomicU64::new(0) }; WORDS])
     }
 }
 
 impl ReplayWindow {
-    /// Whether this counter is new. Changes nothing, so that it may be asked before the packet is
-    /// authenticated.
-    pub(crate) fn is_new(&self, counter: u64) -> bool {
-        if counter >= self.next {
-            return true;
-        }
-        self.next - counter <= WINDOW_PACKETS && self.word(counter) & bit(counter) == 0
-    }
-
     /// Marks the counter of an authenticated packet; `false` if it was seen or is too old.
-    pub(crate) fn commit(&mut self, counter: u64) -> bool {
-        if !self.is_new(counter) || counter == u64::MAX {
-            return false;
-        }
-        if counter >= self.next {
-            let (old, new) = (self.next.saturating_sub(1) / 64, counter / 64);
-            // The words between the old and the new highest counter hold bits from the previous
-            // lap.
-            for word in 1..=(new - old).min(WORDS as u64) {
-                if let Some(w) = self.bits.get_mut(slot(old + word)) {
-                    *w = 0;
-                }
-            }
-            self.next = counter + 1;
-        }
-        if let Some(w) = self.bits.get_mut(slot(counter / 64)) {
-            *w |= bit(counter);
-        }
-        true
+    pub(crate) fn commit(&self, counter: u64) -> bool {
+        let (position, bit) = (counter / WORD_PACKETS + 1, 1 << (counter % WORD_PACKETS));
+        let mark = |word: u64| match word >> 32 {
+            older if older < position => Some(position << 32 | bit),
+            same if same == position && word & bit == 0 => Some(word | bit),
+            _ => None,
+        };
+        let word = self.0.get((counter / WORD_PACKETS) as usize % WORDS);
+        counter < COUNTER_END
+            && word.is_some_and(|word| word.fetch_update(Relaxed, Relaxed, mark).is_ok())
     }
 
-    fn word(&self, counter: u64) -> u64 {
-        self.bits.get(slot(counter / 64)).copied().unwrap_or(0)
+    /// One above the highest counter seen.
+    pub(crate) fn end(&self) -> u64 {
+        let newest = self.0.iter().map(|word| word.load(Relaxed)).max().unwrap_or(0);
+        let bits = u64::from(u32::BITS - (newest as u32).leading_zeros());
+        (newest >> 32).saturating_sub(1) * WORD_PACKETS + bits
     }
-}
 
-fn slot(word: u64) -> usize {
-    (word % WORDS as u64) as usize
-}
-
-fn bit(counter: u64) -> u64 {
-    1 << (counter % 64)
+    /// Marks all counters below `end`.
+    pub(crate) fn commit_below(&self, end: u64) {
+        let start = end.saturating_sub((WORDS as u64 + 1) * WORD_PACKETS);
+        (start..end).for_each(|counter| _ = self.commit(counter));
+    }
 }
 
 #[cfg(test)]
@@ -75,22 +60,44 @@ mod tests {
 
     #[test]
     fn window_edges_are_exact() {
-        let mut w = ReplayWindow::default();
-        assert!(w.commit(0) && !w.commit(0));
+        let w = ReplayWindow::default();
+        assert!(w.commit(31) && !w.commit(31));
         assert!(w.commit(WINDOW_PACKETS));
-        assert!(!w.is_new(0), "seen, and one too old");
-        assert!(w.commit(1) && !w.commit(1));
-        assert!(w.commit(u64::MAX - 1));
-        assert!(!w.commit(u64::MAX), "the nonce space ends before");
-        assert!(w.commit(u64::MAX - WINDOW_PACKETS + 3));
-        assert!(!w.is_new(u64::MAX - 1 - WINDOW_PACKETS));
+        assert!(w.commit(0) && !w.commit(0));
+        assert!(w.commit(WINDOW_PACKETS + WORD_PACKETS));
+        assert!(!w.commit(1), "too old");
+        assert!(w.commit(COUNTER_END - 1));
+        assert!(!w.commit(COUNTER_END) && !w.commit(u64::MAX));
+    }
+
+    #[test]
+    fn a_successor_accepts_nothing_that_its_predecessor_may_have_seen() {
+        for end in [0, 1, 32, 33, 8_191, 100_000] {
+            let (old, new) = (ReplayWindow::default(), ReplayWindow::default());
+            (0..end).for_each(|counter| _ = old.commit(counter));
+            assert_eq!(old.end(), end);
+            new.commit_below(old.end());
+            assert!((0..end).all(|counter| !new.commit(counter)));
+            assert!((end..end + 10_000).all(|counter| new.commit(counter)));
+        }
+    }
+
+    #[test]
+    fn of_several_threads_only_one_accepts_a_counter() {
+        let window = ReplayWindow::default();
+        let accepted: usize = std::thread::scope(|scope| {
+            let count = || (0..8_000).filter(|counter| window.commit(*counter)).count();
+            let threads = [(); 4].map(|()| scope.spawn(count));
+            threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+        });
+        assert_eq!(accepted, 8_000);
     }
 
     proptest! {
         /// Agrees with a set that remembers everything.
         #[test]
         fn behaves_like_a_set(steps in proptest::collection::vec((0u64..4, 0u64..20_000), 1..300)) {
-            let mut window = ReplayWindow::default();
+            let window = ReplayWindow::default();
             let mut seen = BTreeSet::new();
             let mut base = 0u64;
             for (kind, value) in steps {
@@ -100,12 +107,11 @@ mod tests {
                     2 => base.saturating_sub(value % 70),
                     _ => base + value % 70,
                 };
-                let newest = seen.last().copied();
-                let too_old = newest.is_some_and(|n: u64| n >= counter && n + 1 - counter > WINDOW_PACKETS);
-                let expect = !too_old && !seen.contains(&counter);
-                prop_assert_eq!(window.is_new(counter), expect);
-                prop_assert_eq!(window.commit(counter), expect);
-                if expect { seen.insert(counter); }
+                let is_recent = seen.last().is_none_or(|newest| counter + WINDOW_PACKETS >= *newest);
+                match window.commit(counter) {
+                    true => prop_assert!(seen.insert(counter)),
+                    false => prop_assert!(seen.contains(&counter) || !is_recent),
+                }
             }
         }
     }

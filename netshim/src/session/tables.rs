@@ -4,8 +4,8 @@ use rand::{Rng, RngExt};
 
 use super::PeerId;
 
-/// Session indexes. The low 16 bits are the slot and the high ones are random, so a guess succeeds
-/// once in 65,536 tries.
+/// Session indexes. The low 16 bits are the slot. The next four are the same in all sessions with a
+/// peer, because the kernel chooses a worker by them. The rest is random.
 #[derive(Default)]
 pub(super) struct Indexes {
     pub(super) slots: Vec<Option<(u32, PeerId)>>,
@@ -24,9 +24,22 @@ impl Indexes {
             }
         };
         let random: u16 = rng.random();
-        let index = u32::from(random) << 16 | u32::from(place);
+        let index = u32::from(random << 4 | peer.0 & 15) << 16 | u32::from(place);
         *self.slots.get_mut(usize::from(place))? = Some((index, peer));
         Some(index)
+    }
+
+    /// Takes the index of a session of the previous process. Returns whether its slot was free.
+    pub(super) fn restore(&mut self, index: u32, peer: PeerId) -> bool {
+        let place = index as u16;
+        while self.slots.len() <= usize::from(place) {
+            self.free.push(self.slots.len() as u16);
+            self.slots.push(None);
+        }
+        let Some(slot @ None) = self.slots.get_mut(usize::from(place)) else { return false };
+        *slot = Some((index, peer));
+        self.free.retain(|free| *free != place);
+        true
     }
 
     pub(super) fn peer(&self, index: u32) -> Option<PeerId> {

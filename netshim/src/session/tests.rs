@@ -252,7 +252,7 @@ fn idle_peers_are_silent_and_sessions_end() {
     let sent = pair.log.len();
     pair.run(400_000_000);
     assert_eq!(pair.log.len(), sent, "nothing to say");
-    assert_eq!((pair.nodes[0].up().len(), pair.nodes[1].up().len()), (0, 0));
+    assert_eq!((pair.nodes[0].up().count(), pair.nodes[1].up().count()), (0, 0));
     assert_eq!(pair.nodes[0].next_deadline(), None);
     pair.send(1, b"again");
     pair.run(10_000);
@@ -373,9 +373,9 @@ fn sessions_survive_changes_of_the_peer_list() {
         (other, addr(6)),
     ]);
     assert_eq!(ids, [Some(PeerId(1)), Some(PeerId(0)), None, None]);
-    assert_eq!(pair.nodes[0].up().len(), 1);
+    assert_eq!(pair.nodes[0].up().count(), 1);
     pair.nodes[0].set_peers(&[(other, addr(5))]);
-    assert_eq!(pair.nodes[0].up().len(), 0);
+    assert_eq!(pair.nodes[0].up().count(), 0);
     assert_eq!(pair.nodes[0].indexes.slots.iter().flatten().count(), 0, "no index leaks");
 }
 
@@ -471,4 +471,57 @@ fn a_node_behind_nat_stays_reachable_through_new_mappings_and_lost_sessions() {
     pair.run(60_000_000);
     assert_eq!(pair.count(Kind::Initiation), 0, "keepalives are answered");
     assert!((48..=60).contains(&pair.count(Kind::Data)), "{}", pair.count(Kind::Data));
+}
+
+/// The counter of a datagram that is sealed on a lane.
+fn seal_on(session: &Session, lane: u8) -> (u64, Vec<u8>) {
+    let mut datagram =
+        [&[0; DATA_HEADER_LEN][..], &Meta::WHOLE.emit(), b"x", &[0; TAG_LEN]].concat();
+    session.seal((Lane(lane), 16), &mut datagram, 1_000).unwrap();
+    (crate::wire::DataHeader::parse(&datagram).unwrap().counter, datagram)
+}
+
+#[test]
+fn no_counter_is_used_twice() {
+    let mut pair = Pair::new([1, 1]);
+    pair.send(0, b"hello");
+    pair.run(1_000_000);
+    let mut counters = BTreeSet::new();
+    for _process in 0..3 {
+        let session = pair.nodes[0].current(pair.now_us, PeerId(0)).unwrap();
+        assert_eq!(session.release(), Release::WithLanes);
+        let sealed = std::thread::scope(|scope| {
+            let seal = || Vec::from_iter((0..600).map(|n| seal_on(&session, [0, 9, 127][n % 3])));
+            [(); 4].map(|()| scope.spawn(seal)).map(|worker| worker.join().unwrap())
+        });
+        let seen = pair.received[1].len();
+        for (counter, datagram) in sealed.into_iter().flatten() {
+            assert!(counters.insert(counter), "{counter:x}");
+            pair.deliver(1, datagram);
+        }
+        assert_eq!(pair.received[1].len() - seen, 2_400, "{:?}", pair.drops[1]);
+        for at in 0..2 {
+            let (old, mut rng) = (&mut pair.nodes[at], TestRng(9));
+            let (key, psk) = (old.me.key.clone(), old.me.psk.clone());
+            let mut new = Sessions::new(Identity { key, psk, boot: 2, aes: true }, 0, &mut rng);
+            new.set_peers(&[(old.key(PeerId(0)).unwrap(), addr(1 - at))]);
+            new.take_over(pair.now_us, &old.hand_over());
+            assert!(old.current(pair.now_us, PeerId(0)).is_none());
+            *old = new;
+        }
+        let (_, replayed) = pair.log.last().unwrap().clone();
+        pair.deliver(1, replayed);
+        assert_eq!(pair.drops[1].pop(), Some(DropReason::Replayed));
+    }
+}
+
+#[test]
+fn a_peer_that_has_not_shown_lanes_gets_one_counter() {
+    let mut pair = Pair::new([1, 1]);
+    pair.send(0, b"hello");
+    pair.run(1_000);
+    let session = pair.nodes[0].current(pair.now_us, PeerId(0)).unwrap();
+    assert_eq!(session.release(), Release::Unknown);
+    let [first, second] = [9, 17].map(|lane| seal_on(&session, lane).0);
+    assert_eq!((Lane::of(first), second), (Lane::MAIN, first + 1));
 }

@@ -10,10 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use netshim::Overlay;
-use netshim::addr::{OVERLAY4, Prefix6};
-use netshim::keys::Psk;
 use netshim::nft::{self, PortMapping};
-use netshim::overlay::{Config, Gso};
 use netshim::podnet::{self, CheckResult, HostConfig, HostNetwork, PodConfig};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, send, socket};
 
@@ -86,31 +83,14 @@ impl WatchedNode {
         let mut net = Net::new(&[support::Options::default()]);
         let node = &mut net.nodes[0];
         drop(node.overlay.take());
-        let overlay6 = Prefix6::new(node.prefix6.network(), 48).unwrap();
-        let (prefix4, prefix6) = (Some(node.prefix4), node.prefix6);
-        let config = Config {
-            bind: SocketAddr::new(node.underlay.into(), 7_700),
-            machine: node.underlay.into(),
-            static_key: node.key.clone(),
-            psk: Psk::from_bytes([1; 32]),
-            boot: 9,
-            mtu: MTU,
-            range4: OVERLAY4,
-            prefix4,
-            prefix6,
-            overlay6,
-            egress: false,
-            gso: Gso::Auto,
-        };
-        let made =
-            HostConfig { range4: OVERLAY4, prefix4, prefix6, overlay6, mtu: MTU, offload: true };
+        let (config, made) = node.config();
         let addr = node.addresses.allocate(0).unwrap();
         let ((tell, reports), kept) = (channel(), made.clone());
         let (host, overlay, pod) = node.space.run(move || {
             // A new namespace inherits the setting of the machine.
             set_forwarding("ipv4", "0");
             let (host, overlay) =
-                (Arc::new(HostNetwork::default()), Arc::new(Overlay::spawn(config).unwrap()));
+                (Arc::new(HostNetwork::default()), Arc::new(Overlay::spawn(config, None).unwrap()));
             assert_eq!(host.set_up(made, &overlay).unwrap(), None);
             let watched = host.clone();
             std::thread::spawn(move || watched.watch(|result| tell.send(result).is_ok()));
@@ -119,12 +99,14 @@ impl WatchedNode {
                 ip6: addr.ip6,
                 mtu: MTU,
                 offload: true,
+                multi_queue: false,
                 low_ports: true,
                 resolver: true,
                 netns: None,
             });
             let pod = pod.unwrap();
-            overlay.add_pod(addr.ip4, addr.ip6, pod.tun).unwrap();
+            overlay.add_pod(addr, pod.tun, false).unwrap();
+            overlay.settle();
             (host, overlay, pod.netns)
         });
         Self { net, host, overlay, reports, pod, pod_ip: addr.ip4, config: kept }
@@ -153,6 +135,7 @@ impl WatchedNode {
 
     /// A pod reaches the outside, and nothing of its machine.
     fn works(&self) {
+        self.overlay.settle();
         let outside = self.net.switch.run(|| TcpListener::bind("10.99.0.200:0").unwrap());
         let service = self.node().space.run(|| TcpListener::bind("0.0.0.0:2222").unwrap());
         let (out, gateway) = (outside.local_addr().unwrap(), self.node().prefix4.gateway());
@@ -219,7 +202,7 @@ impl WatchedNode {
             (self.host.clone(), self.overlay.clone(), self.config.clone());
         self.node().space.run(move || {
             host.release();
-            // The data thread stays in this test, and would keep the old interface busy.
+            // The overlay stays in this test, and would keep the old interface busy.
             support::ip("link del mesh0");
             assert_eq!(host.set_up(config, &overlay).unwrap(), None);
         });
@@ -346,7 +329,8 @@ fn connections_begun_without_a_firewall_end_with_it() {
         delete_rules();
         TcpListener::bind("0.0.0.0:2222").unwrap()
     });
-    net.nodes[0].overlay().set_egress(true).unwrap();
+    net.nodes[0].overlay().set_egress(true);
+    net.nodes[0].overlay().settle();
     let mut stream = inside(&pod.netns, move || TcpStream::connect(other).unwrap());
     let (mut served, _) = service.accept().unwrap();
     space.run(|| nft::apply(&[]).unwrap());

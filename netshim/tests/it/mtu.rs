@@ -183,14 +183,74 @@ fn external_connections_respect_the_nodes_egress_mtu() {
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
         netshim::nft::apply(&[published]).unwrap();
     });
-    node.overlay().set_egress(true).unwrap();
+    node.overlay().set_egress(true);
+    node.overlay().settle();
     let backends = [Backend::new(pod.addr.ip4, true)].into();
     let services = [(service, Service { backends, ..Service::default() })].into();
-    node.overlay().set_services(Table { services, ..Table::default() }).unwrap();
+    node.overlay().set_services(Table { services, ..Table::default() });
+    node.overlay().settle();
 
     let server = SocketAddr::from(([10, 97, 0, 2], 80));
     download(&world, server, &pod.netns, server).expect("a pod fetches from the world");
     let replica = SocketAddr::from((pod.addr.ip4, 80));
     let port = SocketAddr::from(([10, 98, 1, 2], 8_080));
     download(&pod.netns, replica, &world, port).expect("the world fetches from a published port");
+}
+
+const JUMBO: u16 = 8_900;
+
+/// Two nodes whose own links carry jumbo frames, with a router that carries `mtu`.
+fn jumbo_network(options: [Options; 2], mtu: u16) -> (RoutedNetwork, Pod, Pod) {
+    let mut net = RoutedNetwork::new(&options, mtu, false);
+    net.0.nodes.iter().for_each(|node| node.space.ip("link set u0 mtu 9000"));
+    let (a, b) = (net.0.nodes[0].pod(), net.0.nodes[1].pod());
+    (net, a, b)
+}
+
+fn talk_both_ways(a: &Pod, b: &Pod) {
+    for (from, to) in [(a, b), (b, a)] {
+        for (source, addr) in both(from.addr).into_iter().zip(both(to.addr)) {
+            transfer(&from.netns, &to.netns, addr, 3_000_000);
+            echo(&from.netns, source, &to.netns, addr);
+        }
+    }
+}
+
+#[test]
+fn jumbo_frames_fill_a_wide_path_and_cross_a_narrow_one() {
+    if skip("jumbo_frames_fill_a_wide_path_and_cross_a_narrow_one") {
+        return;
+    }
+    let (net, a, b) = jumbo_network([Options { mtu: JUMBO, ..Options::default() }; 2], 9_000);
+    let overlay = net.0.nodes[0].overlay();
+    talk_both_ways(&a, &b);
+    let before = overlay.stats().count(Count::UdpTxDatagrams);
+    transfer(&a.netns, &b.netns, b.addr.ip4.into(), 9_000_000);
+    let datagrams = overlay.stats().count(Count::UdpTxDatagrams) - before;
+    assert!(datagrams < 1_500, "{datagrams}");
+    net.set_mtu(1_500);
+    for (n, (from, to)) in [(&a, &b), (&b, &a)].into_iter().enumerate() {
+        eventually("the narrow path is known", || {
+            transfer(&from.netns, &to.netns, to.addr.ip4.into(), 100_000);
+            net.0.nodes[n].overlay().narrow_paths().iter().any(|(_, mtu)| *mtu == Some(1_500))
+        });
+    }
+    talk_both_ways(&a, &b);
+}
+
+#[test]
+fn pods_with_and_without_jumbo_frames_talk_and_keep_their_mtu() {
+    if skip("pods_with_and_without_jumbo_frames_talk_and_keep_their_mtu") {
+        return;
+    }
+    let jumbo = Options { mtu: JUMBO, ..Options::default() };
+    let (mut net, a, b) = jumbo_network([jumbo, Options::default()], 9_000);
+    talk_both_ways(&a, &b);
+    let neighbour = net.0.nodes[0].pod();
+    net.0.nodes[0].overlay().set_mtu(MTU).unwrap();
+    let later = net.0.nodes[0].pod();
+    assert!(inside(&later.netns, || ip_output("link show eth0")).contains("mtu 1400"));
+    for other in [&b, &neighbour, &later] {
+        talk_both_ways(&a, other);
+    }
 }

@@ -17,6 +17,8 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 mod connections;
 mod host;
+mod restarts;
+mod workers;
 
 use crate::support::{self, *};
 
@@ -255,7 +257,8 @@ fn unreachable_destinations_fail_fast() {
     }
     let mut net = Net::new(&[Options::default(); 2]);
     let (a, gone) = (net.nodes[0].pod(), net.nodes[1].pod());
-    net.nodes[1].overlay().remove_pod(gone.addr.ip4).unwrap();
+    net.nodes[1].overlay().remove_pod(gone.addr.ip4);
+    net.nodes[1].overlay().settle();
     for (n, missing) in both(gone.addr).into_iter().enumerate() {
         let nowhere: IpAddr = ["100.127.0.9", "fd99::1"][n].parse().unwrap();
         for to in [missing, nowhere] {
@@ -308,8 +311,7 @@ fn a_restart_keeps_the_pods() {
     // The agent of node 1 dies: only the shim's duplicate of the TUN is left.
     drop(net.nodes[1].overlay.take());
     net.nodes[1].start();
-    let duplicate = b.tun.try_clone().unwrap();
-    net.nodes[1].overlay().add_pod(b.addr.ip4, b.addr.ip6, duplicate).unwrap();
+    net.nodes[1].connect(&b, false);
     net.introduce();
 
     let tries = inside(&a.netns, talk).expect("the pod is reached again");
@@ -412,8 +414,7 @@ fn an_ipv6_socket_serves_both_families() {
     drop(net.nodes[1].overlay.take());
     net.nodes[1].bind = Some("[::]:7700".parse().unwrap());
     net.nodes[1].start();
-    let duplicate = b.tun.try_clone().unwrap();
-    net.nodes[1].overlay().add_pod(b.addr.ip4, b.addr.ip6, duplicate).unwrap();
+    net.nodes[1].connect(&b, false);
     net.introduce();
     assert!(ping(&b.netns, a.addr.ip4.into()));
     transfer(&a.netns, &b.netns, b.addr.ip4.into(), 5_000_000);
@@ -442,7 +443,7 @@ fn a_narrow_link_of_the_machine_costs_no_packet() {
 
 #[test]
 fn pods_resolve_names_at_their_gateway() {
-    use netshim::names::{Directory, Server, SharedDirectory, directory};
+    use netshim::names::{Directory, SharedDirectory, directory};
     if skip("pods_resolve_names_at_their_gateway") {
         return;
     }
@@ -456,15 +457,11 @@ fn pods_resolve_names_at_their_gateway() {
     shelf.update(|directory| *directory = made);
     let node = &net.nodes[0];
     let gateway = node.prefix4.gateway();
-    let (ip6, given) = (node.prefix6.gateway(), shelf.clone());
-    let server = node.space.run(move || {
-        // A DNS server on the host does not conflict.
-        let taken = UdpSocket::bind("0.0.0.0:53").unwrap();
-        let (server, tun) = Server::start(gateway, ip6, MTU, given).unwrap();
-        (server, tun, taken)
-    });
-    let (server, tun, _taken) = server;
-    node.overlay().set_names(tun).unwrap();
+    // A DNS server on the host does not conflict.
+    let _taken = node.space.run(|| UdpSocket::bind("0.0.0.0:53").unwrap());
+    node.overlay().serve_names(gateway, node.prefix6.gateway()).unwrap();
+    node.overlay().update_names(&shelf, None);
+    node.overlay().settle();
     let ask = |name: &str| {
         let mut query = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         for label in name.split('.') {
@@ -516,7 +513,7 @@ fn pods_resolve_names_at_their_gateway() {
         let refused = TcpStream::connect((resolver, 80)).unwrap_err();
         assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
     });
-    assert_eq!(server.stats().questions, 8);
+    assert_eq!(node.overlay().dns_stats().questions, 8);
     if let Some(dig) = inside(&pod.netns, move || {
         let server = format!("@{gateway}");
         let out = std::process::Command::new("dig").args([&server, "+short", "7.web"]).output();
@@ -537,7 +534,8 @@ fn the_receivers_node_keeps_its_rules_whatever_the_senders_does() {
     let closed = Sides { from: Some(AllowList::default().into()), to: None };
     let pods = [(web.addr.ip4, 0), (db.addr.ip4, 1)].into();
     let rules = Rules { pods, apps: vec![Sides::default(), closed].into(), ..Rules::default() };
-    net.nodes[1].overlay().set_rules(rules).unwrap();
+    net.nodes[1].overlay().set_rules(rules);
+    net.nodes[1].overlay().settle();
     let connect = |from: &support::Pod, to: &support::Pod| {
         both(to.addr).map(|ip| {
             let listener = inside(&to.netns, move || TcpListener::bind((ip, 0)).unwrap());

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use netshim::addr::{OVERLAY4, Prefix4, Prefix6};
 use netshim::ipam::{self, PodAddr, PodAddresses};
 use netshim::keys::{Psk, SecretKey};
-use netshim::overlay::{Config, Gso, Overlay, Peer};
+use netshim::overlay::{Config, Gso, Host, InProcess, Overlay, Peer};
 use netshim::podnet::{self, HostConfig, PodConfig};
 use nix::sched::{CloneFlags, setns, unshare};
 use ring::digest::{Context, SHA256};
@@ -132,6 +132,10 @@ pub struct Node {
     pub boot: u64,
     /// Another address to bind than the underlay's.
     pub bind: Option<SocketAddr>,
+    /// The file for the connections of the next overlay.
+    pub flows: Option<std::fs::File>,
+    /// Finds the overlay that an agent has left.
+    pub launcher: InProcess,
 }
 
 #[derive(Clone, Copy)]
@@ -139,11 +143,13 @@ pub struct Options {
     pub psk: u8,
     pub offload: bool,
     pub gso: Gso,
+    pub workers: u8,
+    pub mtu: u16,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { psk: 1, offload: true, gso: Gso::Auto }
+        Self { psk: 1, offload: true, gso: Gso::Auto, workers: 1, mtu: MTU }
     }
 }
 
@@ -171,8 +177,9 @@ impl Net {
         let all: Vec<Peer> = self.nodes.iter().map(Node::as_peer).collect();
         for (at, node) in self.nodes.iter().enumerate() {
             let others = all.iter().enumerate().filter(|(n, _)| *n != at).map(|(_, p)| p.clone());
-            let refused = node.overlay().set_peers(others.collect()).unwrap();
+            let refused = node.overlay().set_peers(others.collect());
             assert_eq!(refused, []);
+            node.overlay().settle();
         }
     }
 }
@@ -219,6 +226,13 @@ impl RoutedNetwork {
     }
 }
 
+impl Drop for Node {
+    fn drop(&mut self) {
+        drop(self.overlay.take());
+        self.launcher.kill();
+    }
+}
+
 impl Node {
     fn new(switch: &Space, n: u8, options: Options) -> Self {
         let space = Space::new();
@@ -245,42 +259,78 @@ impl Node {
             options,
             boot: 0,
             bind: None,
+            flows: None,
+            launcher: InProcess::default(),
         };
         node.start();
         node
     }
 
-    /// Starts the overlay and connects `mesh0`.
-    pub fn start(&mut self) {
-        self.boot += 1;
+    pub fn config(&mut self) -> (Config, HostConfig) {
+        self.boot += 1_000_000;
         let overlay6 = Prefix6::new(self.prefix6.network(), 48).unwrap();
+        let Options { psk, offload, gso, workers, mtu } = self.options;
+        let (range4, prefix4, prefix6) = (OVERLAY4, Some(self.prefix4), self.prefix6);
         let config = Config {
             bind: self.bind.unwrap_or(SocketAddr::new(self.underlay.into(), 7_700)),
             machine: self.underlay.into(),
             static_key: self.key.clone(),
-            psk: Psk::from_bytes([self.options.psk; 32]),
+            psk: Psk::from_bytes([psk; 32]),
             boot: self.boot,
-            mtu: MTU,
-            range4: OVERLAY4,
-            prefix4: Some(self.prefix4),
-            prefix6: self.prefix6,
+            mtu,
+            range4,
+            prefix4,
+            prefix6,
             overlay6,
             egress: false,
-            gso: self.options.gso,
+            gso,
+            workers,
         };
-        let host = HostConfig {
-            range4: OVERLAY4,
-            prefix4: Some(self.prefix4),
-            prefix6: self.prefix6,
-            overlay6,
-            mtu: MTU,
-            offload: self.options.offload,
-        };
+        let multi_queue = workers > 1;
+        (config, HostConfig { range4, prefix4, prefix6, overlay6, mtu, offload, multi_queue })
+    }
+
+    /// Starts an overlay that ends with its handle, and connects `mesh0`.
+    pub fn start(&mut self) {
+        let (config, host) = self.config();
+        let file = self.flows.as_ref().map(|file| file.try_clone().unwrap());
+        let flows = move || file.as_ref().map(|file| file.try_clone().unwrap());
         self.overlay = Some(self.space.run(move || {
-            let overlay = Overlay::spawn(config).unwrap();
-            overlay.set_host(podnet::host(&host).unwrap()).unwrap();
+            // A child that another test has forked holds the last overlay's descriptors for a moment.
+            let overlay = eventually_ok(|| Overlay::spawn(config.clone(), flows()));
+            overlay.set_host(eventually_ok(|| podnet::host(&host))).unwrap();
+            overlay.settle();
             overlay
         }));
+    }
+
+    /// Replaces the handle as a new agent of this build does, which then has to commit.
+    pub fn restart_agent(&mut self, build: &str, pods: &[&Pod]) {
+        drop(self.overlay.take());
+        let (config, host) = self.config();
+        let flows = self.flows.as_ref().map(|file| file.try_clone().unwrap());
+        let machine =
+            Host { launcher: Box::new(self.launcher.clone()), build: build.into(), flows };
+        self.overlay = Some(self.space.run(move || {
+            let overlay = Overlay::open(config, machine).unwrap();
+            if !overlay.has_host() {
+                overlay.set_host(eventually_ok(|| podnet::host(&host))).unwrap();
+            }
+            overlay
+        }));
+        pods.iter().for_each(|pod| self.connect(pod, false));
+    }
+
+    /// Commits in the node's namespace, which the overlay's threads inherit.
+    pub fn commit(&mut self) {
+        let overlay = self.overlay.take().unwrap();
+        self.overlay = Some(self.space.run(move || overlay.commit().map(|()| overlay).unwrap()));
+        self.overlay().settle();
+    }
+
+    pub fn connect(&self, pod: &Pod, is_exclusive: bool) {
+        self.overlay().add_pod(pod.addr, pod.tun.try_clone().unwrap(), is_exclusive).unwrap();
+        self.overlay().settle();
     }
 
     pub fn overlay(&self) -> &Overlay {
@@ -305,17 +355,18 @@ impl Node {
         let config = PodConfig {
             ip4: addr.ip4,
             ip6: addr.ip6,
-            mtu: MTU,
+            mtu: self.overlay().mtu(),
             offload: self.options.offload,
+            multi_queue: self.overlay().has_workers(),
             low_ports: true,
             resolver: true,
             netns: None,
         };
         let made = self.space.run(move || podnet::create(&config)).unwrap();
         assert_eq!(made.missing, Vec::<String>::new());
-        let tun = made.tun.try_clone().unwrap();
-        self.overlay().add_pod(addr.ip4, addr.ip6, made.tun).unwrap();
-        Pod { addr, netns: made.netns, tun }
+        let pod = Pod { addr, netns: made.netns, tun: made.tun };
+        self.connect(&pod, false);
+        pod
     }
 }
 
@@ -326,6 +377,11 @@ pub fn eventually(what: &str, mut ready: impl FnMut() -> bool) {
         assert!(Instant::now() < end, "not within a minute: {what}");
         thread::sleep(Duration::from_millis(5));
     }
+}
+
+fn eventually_ok<T>(attempt: impl Fn() -> Result<T, netshim::Error>) -> T {
+    let pause = |_: &_| thread::sleep(Duration::from_millis(20));
+    (0..250).find_map(|_| attempt().inspect_err(pause).ok()).unwrap_or_else(|| attempt().unwrap())
 }
 
 /// A UDP socket that does not wait for ever.

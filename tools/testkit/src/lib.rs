@@ -1,6 +1,7 @@
 //! A dev flock for one test, benchmark or demo, driven through `quelea` as a user would.
 
 pub mod link;
+pub mod outage;
 mod power;
 
 use std::path::{Path, PathBuf};
@@ -25,6 +26,24 @@ pub fn output(command: &mut Command) -> Result<String> {
         );
     }
     String::from_utf8(output.stdout).context("the output is not UTF-8")
+}
+
+/// The processes whose file of this name in `/proc` passes a test, with blanks between its strings.
+fn processes(file: &str, is_meant: impl Fn(&str) -> bool) -> Result<Vec<String>> {
+    let all = std::fs::read_dir("/proc")?.flatten().filter(|entry| {
+        let text = std::fs::read(entry.path().join(file)).unwrap_or_default();
+        is_meant(&String::from_utf8_lossy(&text).replace('\0', " "))
+    });
+    Ok(all.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect())
+}
+
+/// Returns the PID of a process that has this `NAME=VALUE` in its environment.
+///
+/// # Errors
+/// There is none.
+pub fn process_with(variable: &str) -> Result<String> {
+    let found = processes("environ", |all| all.split(' ').any(|it| it == variable))?.pop();
+    found.with_context(|| format!("no process has {variable}"))
 }
 
 /// A dev flock and a scratch directory, both removed on drop.
@@ -68,9 +87,22 @@ impl Flock {
     /// # Errors
     /// `quelea dev` fails.
     pub fn start_on_subnet(built: &Path, nodes: u8, subnet: u8) -> Result<Self> {
+        Self::start_with(built, (nodes, subnet), None)
+    }
+
+    /// The same with a variable in the environment of its agents.
+    ///
+    /// # Errors
+    /// `quelea dev` fails.
+    pub fn start_with(
+        built: &Path,
+        (nodes, subnet): (u8, u8),
+        variable: Option<(&str, String)>,
+    ) -> Result<Self> {
         let flock = Self::named(built, &format!("bench-{}-{subnet}", std::process::id()))?;
         let (nodes, subnet) = (nodes.to_string(), subnet.to_string());
-        flock.quelea(&["dev", "--nodes", &nodes, "--subnet", &subnet, "--detach"])?;
+        let dev = ["dev", "--nodes", &nodes, "--subnet", &subnet, "--detach"];
+        output(flock.command(&dev).envs(variable))?;
         Ok(flock)
     }
 
@@ -182,15 +214,18 @@ impl Flock {
 
     fn agents_below(&self, dir: &Path) -> Result<Vec<String>> {
         let nodes = dir.display().to_string();
-        let mut pids = Vec::new();
-        for entry in std::fs::read_dir("/proc")?.flatten() {
-            let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
-            let line = String::from_utf8_lossy(&line).replace('\0', " ");
-            if line.contains(" agent ") && line.contains(&nodes) {
-                pids.push(entry.file_name().to_string_lossy().into_owned());
-            }
-        }
-        Ok(pids)
+        processes("cmdline", |line| line.contains(" agent ") && line.contains(&nodes))
+    }
+
+    /// Returns the PID of a node's overlay process.
+    ///
+    /// # Errors
+    /// It is not running.
+    pub fn overlay_of(&self, node: &str) -> Result<String> {
+        let run = self.run_dir().join("nodes").join(node).join("run");
+        let line = format!("quelea-overlay overlay {} ", run.display());
+        let found = processes("cmdline", |own| own == line)?.pop();
+        found.with_context(|| format!("{node} has no overlay process"))
     }
 
     /// Limits each node's link to this bandwidth in both directions.

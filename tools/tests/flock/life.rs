@@ -86,7 +86,7 @@ fn pods_outlive_their_agent() {
         pods.iter().map(|p| (p["claim"].clone(), p["ip"].clone(), p["restarts"].clone())).collect()
     };
     assert_eq!(identity(&before), identity(&after));
-    // Their network still works, through the new agent's data thread.
+    // Their network still works, under the new agent.
     let url = format!("http://{}:8080/", after[1]["ip"].as_str().unwrap());
     flock.ok(&["exec", "hello.0", "--", "/hello", "get", &url]);
     flock.ok(&["stop", "hello"]);

@@ -49,6 +49,7 @@ mod network;
 mod node_settings;
 mod one_off;
 mod operators;
+mod overlay;
 mod parity;
 mod paths;
 mod persons;

@@ -84,6 +84,9 @@ pub struct NodeFile {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub auto_rebalance: bool,
+    /// The MTU of new pods, for jumbo frames.
+    #[serde(default, deserialize_with = "units::mtu", skip_serializing_if = "Option::is_none")]
+    pub pod_mtu: Option<u16>,
     /// What one half of an evenly split flock pings; the default gateway where absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiebreakers: Option<Vec<Tiebreaker>>,
@@ -122,6 +125,7 @@ impl Default for NodeFile {
             log_level: None,
             power_button_seconds: None,
             auto_rebalance: false,
+            pod_mtu: None,
             credentials: default_credentials(),
             state: default_state(),
             run: default_run(),
@@ -163,6 +167,7 @@ pub struct NodeConfig {
     pub log_level: LogLevel,
     pub power_button_seconds: Option<u64>,
     pub auto_rebalance: bool,
+    pub pod_mtu: Option<u16>,
     /// The directory with this node's credentials.
     pub credentials: PathBuf,
     /// Persistent state.
@@ -451,6 +456,7 @@ impl NodeFile {
             log_level: self.log_level.unwrap_or_default(),
             power_button_seconds: self.power_button_seconds,
             auto_rebalance: self.auto_rebalance,
+            pod_mtu: self.pod_mtu,
             credentials: self.credentials.clone(),
             state: self.state.clone(),
             run: self.run.clone(),
@@ -475,6 +481,7 @@ impl NodeConfig {
         self.log_level = file.log_level.unwrap_or_default();
         self.power_button_seconds = file.power_button_seconds;
         self.auto_rebalance = file.auto_rebalance;
+        self.pod_mtu = file.pod_mtu;
         (self.capacity, self.images) = (file.capacity, file.images);
         (self.registry, self.grants, self.bgp) = (file.registry, file.grants, file.bgp);
     }

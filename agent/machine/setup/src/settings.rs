@@ -22,7 +22,7 @@ pub enum Shape {
 }
 
 /// The keys, without those of grants and sysctls.
-const KEYS: [(&str, Shape); 16] = [
+const KEYS: [(&str, Shape); 17] = [
     ("auto_rebalance", Shape::Scalar),
     ("bgp.asn", Shape::Scalar),
     ("bgp.peer_asn", Shape::Scalar),
@@ -35,6 +35,7 @@ const KEYS: [(&str, Shape); 16] = [
     ("images.max_mib", Shape::Scalar),
     ("images.second_copies", Shape::Scalar),
     ("log_level", Shape::Text),
+    ("pod_mtu", Shape::Scalar),
     ("power_button_seconds", Shape::Scalar),
     ("registry.proxy", Shape::Text),
     ("registry.no_proxy", Shape::List),
@@ -262,6 +263,8 @@ mod tests {
             ("sysctl = { 'vm.//.x' = 1 }", "no node setting"),
             ("log_level = 'loud'", "expected one of `error`, `warn`, `info`, `debug`"),
             ("power_button_seconds = 0", "leave the key out for no limit"),
+            ("pod_mtu = 1399", "from 1400 to 9900"),
+            ("pod_mtu = 70000", "from 1400 to 9900"),
             ("auto_rebalance = 'often'", "expected true or false"),
             ("capacity.cpu = 'many'", "invalid value of capacity.cpu"),
             ("registry.proxy = 'socks5://a:1'", "invalid value of registry.proxy"),

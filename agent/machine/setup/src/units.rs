@@ -93,6 +93,13 @@ pub(crate) fn count<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u32>, 
     })
 }
 
+/// The pods' MTU. It only needs raising, because narrower paths are found without it.
+pub(crate) fn mtu<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u16>, D::Error> {
+    let bytes = count(value)?.and_then(|bytes| u16::try_from(bytes).ok());
+    let help = "expected bytes from 1400 to 9900, such as 8900 for links with an MTU of 9000";
+    bytes.filter(|it| (1_400..=9_900).contains(it)).map(Some).ok_or(D::Error::custom(help))
+}
+
 pub(crate) fn truth<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
     read(value, |text| {
         units::truth(text).ok_or_else(|| format!("invalid value `{text}`: expected true or false"))

@@ -307,18 +307,10 @@ Condition, ConditionReason, Impact;
     FirewallWatchFailed: Limitation { error: String }
         = "cannot start monitoring the host firewall: {error}; changes by other programs are not \
            repaired; restart the agent";
-    /// The overlay network may have an outdated list of nodes.
-    OverlayUpdateFailed: Failure { error: String }
-        = "cannot update the peers of the overlay network: {error}; pods may not reach some nodes; \
-           restart the agent";
-    /// The overlay network may have outdated service backends.
-    ServiceUpdateFailed: Failure { error: String }
-        = "cannot update the service routing table: {error}; connections may go to outdated \
-           backends; restart the agent";
-    /// The overlay network may enforce outdated `[allow]` rules.
-    NetworkPolicyFailed: Failure { error: String }
-        = "cannot apply network policies: {error}; outdated `[allow]` rules may be in force; \
-           restart the agent";
+    /// The process that carries the pods' packets cannot be started. Clears when one runs.
+    OverlayFailed: Failure { error: String }
+        = "the overlay process is not running: {error}; pods on this node have no network; see \
+           `quelea node logs`";
     /// Pods on the node cannot resolve names.
     DnsFailed: Failure { error: String }
         = "cannot start the DNS server for pods: {error}; pods on this node cannot resolve names; \

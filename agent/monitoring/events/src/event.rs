@@ -466,6 +466,9 @@ Event, EventReason, Type;
     PodSubnetFileInvalid: Warning { path: String }
         = "ignoring the saved pod subnet: cannot parse {path}; the node allocates a subnet again, \
            and no action is needed";
+    /// The process that carries the pods' packets has crashed or hung. Connections continue.
+    OverlayRestarted: Warning { error: String }
+        = "restarting the overlay process: {error}; if this repeats, see `quelea node logs`";
     /// Another program changed the firewall, forwarding or `mesh0`.
     HostNetworkRepaired: Warning { change: String }
         = "repaired the host network configuration: {change}; if this repeats, find the program \

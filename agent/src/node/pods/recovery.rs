@@ -77,7 +77,7 @@ impl LocalPods {
     pub(crate) fn adopt(
         &mut self,
         pod: SurvivingPod,
-        network: &Network,
+        (cluster, network): (&Cluster, &Network),
         shutdown: &Shutdown,
         out: &mut Outbox,
     ) {
@@ -85,9 +85,11 @@ impl LocalPods {
         let restarts = status.containers.iter().map(|c| c.restarts).sum();
         let about = About::within(&checkpoint.record.namespace, format!("pod/{claim}"));
         let added = tun.map(|tun| {
-            let netshim::ipam::PodAddr { ip4, ip6 } = checkpoint.addr;
-            let resolver = netshim::podnet::add_resolver(&tun, ip4);
-            network.overlay().add_pod(ip4, ip6, tun).and(resolver)
+            let spec = cluster.sched.spec_of(&checkpoint.record.namespace, &checkpoint.record.app);
+            let needs_fencing =
+                spec.map_or(checkpoint.has_network_volumes, |it| it.needs_fencing());
+            let resolver = netshim::podnet::add_resolver(&tun, checkpoint.addr.ip4);
+            network.overlay().add_pod(checkpoint.addr, tun, needs_fencing).and(resolver)
         });
         match added {
             Some(Ok(())) => {}

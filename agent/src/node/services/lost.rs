@@ -1,4 +1,4 @@
-//! The pods of dead nodes whose connections the data thread keeps.
+//! The pods of dead nodes whose connections the overlay keeps.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! The data thread's table of service backends and published ports.
+//! The overlay's table of service backends and published ports.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;

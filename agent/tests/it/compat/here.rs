@@ -106,6 +106,7 @@ impl Bed {
             ip6: plan.addr.ip6,
             mtu: 1400,
             offload: false,
+            multi_queue: false,
             low_ports: plan.low_ports(),
             resolver: true,
             netns: netns.map(Arc::new),

@@ -39,8 +39,6 @@ use crate::plan::Plan;
 use crate::space::{Medium, Space};
 use crate::values::{self, Value};
 
-/// MTU of pods: the underlay's 1,500 less the overlay's headers, rounded down.
-pub const POD_MTU: u16 = 1400;
 /// The checkpoint file, by which a later agent identifies a pod's directory.
 pub const CHECKPOINT_NAME: &str = "kept.json";
 
@@ -565,10 +563,8 @@ impl Worker {
     ) -> Vec<String> {
         failpoint::hit("teardown");
         let mut left = Vec::new();
-        if let Some((overlay, ip4)) = network
-            && let Err(error) = overlay.remove_pod(ip4)
-        {
-            left.push(format!("cannot remove the pod from the overlay network: {error}"));
+        if let Some((overlay, ip4)) = network {
+            overlay.remove_pod(ip4);
         }
         // Kills what a vanished shim left behind.
         if let Some(cgroup) = &self.cgroup
@@ -614,8 +610,9 @@ fn create_network(
         netns: netns.map(Arc::new),
         ip4: plan.addr.ip4,
         ip6: plan.addr.ip6,
-        mtu: POD_MTU,
+        mtu: overlay.mtu(),
         offload: true,
+        multi_queue: overlay.has_workers(),
         low_ports: plan.low_ports(),
         resolver: true,
     })
@@ -628,7 +625,9 @@ fn create_network(
     let missing = net.missing.iter().map(ToString::to_string);
     conditions.extend(missing.map(|error| Condition::PodNetworkFeatureMissing { error }));
     let tun = net.tun.try_clone().map_err(PrepareError::Tun)?;
-    overlay.add_pod(plan.addr.ip4, plan.addr.ip6, tun).map_err(PrepareError::Overlay)?;
+    overlay
+        .add_pod(plan.addr, tun, plan.claim.spec.needs_fencing())
+        .map_err(PrepareError::Overlay)?;
     failpoint::hit("overlay");
     Ok(net)
 }

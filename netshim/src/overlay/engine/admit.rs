@@ -24,9 +24,9 @@ impl<R: Rng> Engine<R> {
         let Verdict::Forward(to) = verdict else { return verdict };
         let now_us = self.now_us;
         let is_reply = |engine: &mut Self| {
-            engine.services.connections.has_direct() && {
+            engine.flows.shards.has_direct() && {
                 let packet = engine.direct_packet(inner, packet);
-                engine.services.connections.direct_reply(now_us, &packet)
+                engine.flows.of(packet.to.1).connections.direct_reply(now_us, &packet)
             }
         };
         let is_reply_from_host = from == End::Host && !is_translated && is_reply(self);
@@ -50,7 +50,8 @@ impl<R: Rng> Engine<R> {
             return verdict;
         }
         let packet = self.direct_packet(inner, packet);
-        match self.services.connections.direct_request(now_us, &packet, crosses_host) {
+        match self.flows.of(packet.from.1).connections.direct_request(now_us, &packet, crosses_host)
+        {
             Ok(()) => verdict,
             Err(_) => Verdict::Drop(DropReason::FlowsFull),
         }

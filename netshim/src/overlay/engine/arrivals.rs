@@ -9,11 +9,11 @@ use rand::Rng;
 use super::recent::RecentSet;
 use super::{Engine, Ports};
 use crate::connections::{Direction, Key, SYN, Segment, State};
-use crate::counters::Count;
+use crate::counters::{Count, DropReason};
 use crate::overlay::fair_queue::Tenant;
 use crate::service;
 use crate::session::{DatagramContent, PeerId};
-use crate::wire::{DATA_HEADER_LEN, Inner, META_LEN, Meta, Part, TAG_LEN};
+use crate::wire::{DATA_HEADER_LEN, Inner, Kind, META_LEN, Meta, Part, TAG_LEN};
 
 /// The bits of a lane's number that come from a hash.
 const LANE_BITS: u32 = 5;
@@ -108,7 +108,7 @@ impl<R: Rng> Engine<R> {
             None => return None,
         };
         let address = self.clients.hash(client.0, 0);
-        let flow = self.services.connections.find(direction, key).map(|(_, flow)| flow);
+        let flow = self.flows.of(client.1).connections.find(direction, key).map(|(_, flow)| flow);
         if flow.is_some_and(|flow| matches!(flow.state, State::Established | State::HalfClosed)) {
             self.clients.proven.insert(now_us, address);
         }
@@ -142,8 +142,15 @@ impl<R: Rng> Engine<R> {
         self.counters.add(Count::UdpRxDatagrams, buffer.len().div_ceil(segment) as u64);
         let mut next_segment = None;
         for (at, datagram) in (0..).step_by(segment).zip(buffer.chunks_mut(segment)) {
-            let content =
-                self.sessions.handle(now_us, from, datagram, &mut self.rng, &mut self.outputs);
+            let out = &mut self.outputs;
+            let content = match Kind::of(datagram) {
+                Some(Kind::Data) => self.peers.open(now_us, from, datagram, out),
+                Some(_) => {
+                    let sessions = &mut self.peers.shared.lock().sessions;
+                    sessions.handle(now_us, from, datagram, &mut self.rng, out)
+                }
+                None => Err(DropReason::OuterMalformed),
+            };
             let (peer, meta, inner) = match content {
                 Ok(DatagramContent::Packet { peer, meta, inner }) => (peer, meta, inner),
                 Ok(DatagramContent::Empty | DatagramContent::Handshake) => continue,
@@ -185,6 +192,7 @@ impl<R: Rng> Engine<R> {
         ports: &mut impl Ports,
     ) {
         self.now_us = now_us;
+        let mut followed = None;
         for at in (0..buffer.len()).step_by(segment) {
             let end = (at + segment).min(buffer.len());
             let range = at + DATA_HEADER_LEN + META_LEN..end.saturating_sub(TAG_LEN);
@@ -192,10 +200,11 @@ impl<R: Rng> Engine<R> {
             let Some(meta) = meta.copied().and_then(Meta::parse) else { continue };
             let packet = buffer.get(range.clone()).unwrap_or_default();
             if let Some(sequence) = self.coalescer.follow(peer, meta, packet, range.start) {
-                if let Some(flow) = self.following {
-                    self.services.connections.advance(flow, sequence);
-                }
-            } else if matches!(meta.part, Part::Whole | Part::Tcp | Part::Udp) {
+                followed = self.following.map(|flow| (flow, sequence));
+                continue;
+            }
+            self.advance(followed.take());
+            if matches!(meta.part, Part::Whole | Part::Tcp | Part::Udp) {
                 self.peer_packet(now_us, peer, meta, range, buffer, ports);
             } else if let Some(mut packet) =
                 self.control(now_us, peer, meta, buffer.get(at..end).unwrap_or_default(), ports)
@@ -207,6 +216,14 @@ impl<R: Rng> Engine<R> {
                 self.finish_coalesced(&packet, ports);
             }
         }
+        self.advance(followed);
         self.finish_coalesced(buffer, ports);
+    }
+
+    /// Tells a service's flow of the segments that have followed its last routed one.
+    fn advance(&mut self, followed: Option<((u16, Key), u32)>) {
+        if let Some(((port, key), sequence)) = followed {
+            self.flows.of(port).advance(key, sequence);
+        }
     }
 }

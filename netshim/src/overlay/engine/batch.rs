@@ -1,17 +1,17 @@
 //! A batch of datagrams that is sent with one system call.
 
-use crate::session::PeerId;
+use crate::session::{Lane, PeerId};
 
 /// Bytes sent with one system call; UDP's limit less headers.
 pub(in crate::overlay) const BATCH_MAX_BYTES: usize = 65_000;
 /// Datagrams sent with one system call: UDP_MAX_SEGMENTS of the kernels we run on (64 before 6.9).
-pub(in crate::overlay) const BATCH_MAX_SEGMENTS: usize = 64;
+pub(super) const BATCH_MAX_SEGMENTS: usize = 64;
 
-/// Datagrams of one size for one peer, in one buffer.
+/// Datagrams of one size for one lane to a peer, in one buffer.
 pub(super) struct Batch {
     pub(super) buffer: Vec<u8>,
     pub(super) len: usize,
-    pub(super) to: Option<PeerId>,
+    pub(super) to: Option<(PeerId, Lane)>,
     pub(super) segment: usize,
     pub(super) count: usize,
     /// The last datagram was shorter: nothing may follow it.
@@ -30,13 +30,20 @@ impl Batch {
         }
     }
 
-    pub(super) fn fits(&self, peer: PeerId, len: usize) -> bool {
+    pub(super) fn fits(&self, to: (PeerId, Lane), len: usize) -> bool {
         self.count == 0
-            || (self.to == Some(peer)
+            || (self.to == Some(to)
                 && !self.closed
                 && len <= self.segment
                 && self.count < BATCH_MAX_SEGMENTS
                 && self.len + len <= BATCH_MAX_BYTES)
+    }
+
+    /// Whether so many datagrams of up to `len` bytes would not be split over two batches.
+    pub(super) fn takes(&self, count: usize, len: usize) -> bool {
+        len == self.segment
+            && self.count + count <= BATCH_MAX_SEGMENTS
+            && self.len + count * len <= BATCH_MAX_BYTES
     }
 
     /// Room for one datagram; `None` if it is larger than any batch.
@@ -44,9 +51,9 @@ impl Batch {
         self.buffer.get_mut(self.len..self.len + len)
     }
 
-    pub(super) fn commit(&mut self, peer: PeerId, len: usize) {
+    pub(super) fn commit(&mut self, to: (PeerId, Lane), len: usize) {
         if self.count == 0 {
-            self.to = Some(peer);
+            self.to = Some(to);
             self.segment = len;
         }
         self.closed = len < self.segment;

@@ -1,16 +1,18 @@
 //! Fuzzes two engines that are connected in memory. The functions panic if an invariant breaks.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
 use super::*;
 use crate::addr::{OVERLAY4, Prefix6};
+use crate::connections;
 use crate::forwarding::{OwnPrefixes, PeerPrefixes, PodId, Pods, Routes};
 use crate::ipam::PodAddr;
 use crate::keys::{Psk, SecretKey};
-use crate::session::Identity;
+use crate::service::Shards;
+use crate::session::{Identity, Sessions};
 
 pub(in super::super) const MEMORY_BYTES: u64 = 128 << 20;
 const MTU: u16 = 1_400;
@@ -32,10 +34,13 @@ pub(super) struct Wires {
     pub(super) carries: usize,
     /// Probe replies are lost, as with a peer on an earlier build.
     pub(super) mute: bool,
+    /// The lane of each send, and those that a firewall drops.
+    pub(super) lanes: Vec<Lane>,
+    pub(super) closed_lanes: Vec<Lane>,
 }
 
 impl Ports for Wires {
-    fn send(&mut self, to: SocketAddr, bytes: &[u8], segment: usize) -> SendResult {
+    fn send(&mut self, (lane, to): (Lane, SocketAddr), bytes: &[u8], segment: usize) -> SendResult {
         assert!(segment > 0 && bytes.len() <= BATCH_MAX_BYTES);
         if self.full {
             return SendResult::Full;
@@ -49,6 +54,10 @@ impl Ports for Wires {
                 && (self.carries == 0 || len <= self.carries)
                 && !(self.mute && len == DATA_OVERHEAD)
         };
+        if self.closed_lanes.contains(&lane) {
+            return SendResult::Ok;
+        }
+        self.lanes.push(lane);
         if arrives(segment.min(whole.len())) {
             self.sent.push((to, bytes.to_vec(), segment));
         } else if arrives(last.len()) {
@@ -57,7 +66,7 @@ impl Ports for Wires {
         SendResult::Ok
     }
 
-    fn unsent_bytes(&self) -> usize {
+    fn unsent_bytes(&mut self) -> usize {
         0
     }
 
@@ -81,6 +90,37 @@ impl Ports for Wires {
 }
 
 impl<R: Rng> Engine<R> {
+    /// A node's only worker, without lanes.
+    pub(super) fn alone(path: Path, sessions: Sessions, counters: CountersRef, rng: R) -> Self {
+        let shards = Shards::new(connections::capacity_for(MEMORY_BYTES), vec![counters.clone()]);
+        let peers = Peers::new(sessions, path.mtu);
+        Self::new(&Tables::new(path, peers, shards), None, counters, rng, MEMORY_BYTES)
+    }
+
+    /// The tables that this worker routes by.
+    #[cfg(test)]
+    pub(in super::super) fn tables(&self) -> Tables {
+        let peers = self.peers.shared.shared.clone();
+        let keys = crate::lock::lock(&peers).sessions.keys();
+        let (path, policy, services) =
+            (self.path.clone(), self.policy.clone(), self.services.clone());
+        let (sites, border) = (self.sites.clone(), self.border.clone());
+        let snapshot = Snapshot { path, keys, policy, services, sites, border };
+        Tables { snapshot, peers, flows: ShardAccess::new(self.flows.shards.clone()) }
+    }
+
+    /// Changes the tables as the agent does.
+    #[cfg(test)]
+    pub(in super::super) fn change(
+        &mut self,
+        ports: &mut impl Ports,
+        change: impl FnOnce(&mut Tables),
+    ) {
+        let mut tables = self.tables();
+        change(&mut tables);
+        self.install(tables.snapshot, ports);
+    }
+
     /// Handles the result of one receive call at once.
     pub(super) fn udp_datagrams(
         &mut self,
@@ -146,13 +186,13 @@ impl Pair {
             let mut pods = Pods::default();
             pods.insert(pod(me)).expect("there is room");
             let path = Path {
-                routes: Routes::new(own, &[peer]),
+                routes: Routes::new(own, &[peer]).into(),
                 pods,
                 host: true,
                 names: false,
                 mtu: MTU,
             };
-            Engine::new(path, sessions, Arc::new(Counters::default()), rng, MEMORY_BYTES)
+            Engine::alone(path, sessions, CountersRef::default(), rng)
         };
         let wires = [0, 1].map(|_| Wires { offload, ..Wires::default() });
         let mut pair = Self { now_us: 1_000, engines: [engine(0), engine(1)], wires };
@@ -165,7 +205,8 @@ impl Pair {
     pub(in super::super) fn sealed(&mut self, packet: &[u8]) -> Vec<u8> {
         let parts = [&[0; DATA_HEADER_LEN][..], &Meta::WHOLE.emit(), packet, &[0; TAG_LEN]];
         let mut datagram = parts.concat();
-        self.engines[1].sessions.seal(self.now_us, PeerId(0), &mut datagram).expect("a session");
+        let sessions = &mut self.engines[1].peers.shared.lock().sessions;
+        sessions.seal(self.now_us, PeerId(0), &mut datagram).expect("a session");
         datagram
     }
 
@@ -289,8 +330,8 @@ pub fn packet(bytes: &[u8]) {
             _ => {
                 let meta: [u8; META_LEN] = head.try_into().unwrap_or_default();
                 let meta = Meta::parse(meta).unwrap_or(Meta::WHOLE);
-                let (now_us, wires) = (pair.now_us, &mut pair.wires[0]);
-                pair.engines[0].seal_to(now_us, PeerId(0), meta, body.len(), wires, |out| {
+                let wires = &mut pair.wires[0];
+                pair.engines[0].send_to(PeerId(0), meta, body.len(), wires, |out| {
                     out.copy_from_slice(body);
                     Some(())
                 });

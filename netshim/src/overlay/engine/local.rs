@@ -113,7 +113,7 @@ impl<R: Rng> Engine<R> {
         self.counters.add(Count::IcmpSent, 1);
         match to {
             End::Peer(peer) => {
-                self.seal_to(now_us, peer, Meta::WHOLE, reply.len(), ports, |out| {
+                self.send_to(peer, Meta::WHOLE, reply.len(), ports, |out| {
                     (out.len() == reply.len()).then(|| out.copy_from_slice(reply))
                 });
             }

@@ -9,6 +9,7 @@
 //!   lost.
 //! - A peer on an earlier build cannot reassemble pieces. Senders to it get ICMP once this
 //!   machine's kernel has rejected a packet.
+//! - Releases up to 0.5 drop packets above the default MTU, so senders of those get ICMP too.
 
 use rand::Rng;
 
@@ -19,8 +20,9 @@ use crate::forwarding::End;
 use crate::fragments;
 use crate::gso::LargePacket;
 use crate::mss;
+use crate::overlay::{MTU_DEFAULT, MTU_MAX};
 use crate::pmtu::SAFE_BYTES;
-use crate::session::PeerId;
+use crate::session::{Lane, PeerId, Release};
 use crate::wire::{self, DATA_HEADER_LEN, DATA_OVERHEAD, DataHeader, Inner, Meta, Part, VnetHdr};
 
 const UDP_CHECKSUM_OFFSET: usize = 6;
@@ -50,7 +52,9 @@ impl<R: Rng> Engine<R> {
         if len < SAFE_BYTES - DATA_OVERHEAD {
             return Fit::Whole;
         }
-        let room = self.paths.room(now_us, peer).saturating_sub(DATA_OVERHEAD);
+        let limit = if self.has_default_mtu(peer) { MTU_DEFAULT.into() } else { usize::MAX };
+        let room = self.peers.room(now_us, peer).unwrap_or(SAFE_BYTES);
+        let room = room.saturating_sub(DATA_OVERHEAD).min(limit);
         let len = match large {
             Some(large) => {
                 *large = large.cut(room);
@@ -58,11 +62,14 @@ impl<R: Rng> Engine<R> {
             }
             None => len,
         };
-        if len <= room {
-            Fit::Whole
-        } else if self.paths.takes_pieces(peer) {
+        let Some(view) = self.peers.get(now_us, peer).filter(|_| len > room) else {
+            return Fit::Whole;
+        };
+        if len > limit {
+            Fit::TooBig(MTU_DEFAULT)
+        } else if view.takes_pieces {
             Fit::Pieces(room)
-        } else if self.paths.narrow(peer).is_some() {
+        } else if view.narrow.is_some() {
             // Below 64 KiB, as `len` is.
             Fit::TooBig(room as u16)
         } else {
@@ -70,17 +77,31 @@ impl<R: Rng> Engine<R> {
         }
     }
 
+    /// Whether a peer accepts no jumbo frames.
+    pub(super) fn has_default_mtu(&mut self, peer: PeerId) -> bool {
+        self.path.mtu > MTU_DEFAULT
+            && (self.peers.get(self.now_us, peer).and_then(|view| view.session.as_ref()))
+                .is_some_and(|(session, _)| session.release() == Release::WithoutLanes)
+    }
+
     /// Clamps the MSS of a new connection in either direction.
-    pub(super) fn clamp(&self, peer: PeerId, inner: &Inner, packet: &mut [u8], open: bool) {
-        if let Some(size) = self.paths.narrow(peer) {
+    pub(super) fn clamp(&mut self, peer: PeerId, inner: &Inner, packet: &mut [u8], open: bool) {
+        if let Some(size) = self.peers.get(self.now_us, peer).and_then(|view| view.narrow) {
             mss::clamp(packet, inner, size - DATA_OVERHEAD, open);
         }
+    }
+
+    /// The local kernel has rejected a datagram of this length.
+    pub(super) fn refused(&mut self, peer: PeerId, len: usize) {
+        self.peers.invalidate(peer);
+        let paths = &mut self.peers.shared.lock().paths;
+        paths.refused(self.now_us, peer, len);
+        self.has_news |= paths.take_changed();
     }
 
     /// Sends a packet in equal pieces of at most `room` bytes.
     pub(super) fn in_pieces(
         &mut self,
-        now_us: u64,
         peer: PeerId,
         partial_checksum: bool,
         packet: &[u8],
@@ -91,10 +112,15 @@ impl<R: Rng> Engine<R> {
         if count > PIECES_MAX {
             return self.counters.dropped(DropReason::TooBig);
         }
-        for (index, piece) in (0..).zip(packet.chunks(packet.len().div_ceil(count.max(1)).max(1))) {
+        // The pieces need consecutive counters, which only one batch is sure to get.
+        let size = packet.len().div_ceil(count.max(1)).max(1);
+        if !self.batch.takes(count, size + DATA_OVERHEAD) {
+            self.flush(ports);
+        }
+        for (index, piece) in (0..).zip(packet.chunks(size)) {
             // At most PIECES_MAX.
             let meta = Meta { part: Part::Piece, partial_checksum, frame: count as u8, index };
-            self.seal_to(now_us, peer, meta, piece.len(), ports, |out| {
+            self.send_to(peer, meta, piece.len(), ports, |out| {
                 (out.len() == piece.len()).then(|| out.copy_from_slice(piece))
             });
         }
@@ -145,15 +171,16 @@ impl<R: Rng> Engine<R> {
         if header.needs_checksum && !wire::finish_checksum(packet, start, offset) {
             return self.counters.dropped(DropReason::BadOffload);
         }
-        let mtu = match self.fit(now_us, peer, self.path.mtu.into(), &mut None) {
-            Fit::Whole => self.path.mtu.into(),
+        let mtu = if self.has_default_mtu(peer) { MTU_DEFAULT } else { self.path.mtu };
+        let mtu = match self.fit(now_us, peer, mtu.into(), &mut None) {
+            Fit::Whole => mtu.into(),
             Fit::Pieces(room) => room,
             Fit::TooBig(room) => room.into(),
         };
         // The sender's id may be 0 in all its packets, or collide after address translation.
         self.fragment_id = self.fragment_id.wrapping_add(1);
         for fragment in fragments::split(inner, packet, mtu, self.fragment_id) {
-            self.seal_to(now_us, peer, Meta::WHOLE, fragment.len(), ports, |out| {
+            self.send_to(peer, Meta::WHOLE, fragment.len(), ports, |out| {
                 (out.len() == fragment.len()).then(|| out.copy_from_slice(&fragment))
             });
         }
@@ -176,7 +203,11 @@ impl<R: Rng> Engine<R> {
                 let answer = Meta { part: Part::Answer, index: datagram.len() as u16, ..meta };
                 self.send_alone(now_us, peer, answer, DATA_OVERHEAD, ports);
             }
-            Part::Answer => self.paths.answered(now_us, peer, usize::from(meta.index)),
+            Part::Answer if meta.frame != 0 => self.lane_answered(peer, Lane(meta.frame)),
+            Part::Answer => {
+                self.peers.invalidate(peer);
+                self.peers.shared.lock().paths.answered(now_us, peer, usize::from(meta.index));
+            }
             Part::Message => {
                 let start = DATA_HEADER_LEN + crate::wire::META_LEN;
                 let end = datagram.len().checked_sub(crate::wire::TAG_LEN)?;
@@ -186,8 +217,7 @@ impl<R: Rng> Engine<R> {
                 let header = DataHeader::parse(datagram)?;
                 let piece = datagram.get(DATA_HEADER_LEN + crate::wire::META_LEN..)?;
                 let piece = piece.get(..piece.len().checked_sub(crate::wire::TAG_LEN)?)?;
-                let mtu = usize::from(self.path.mtu);
-                match self.pieces.push(peer, header, meta, piece, mtu) {
+                match self.pieces.push(peer, header, meta, piece, MTU_MAX.into()) {
                     Ok(packet) => return packet,
                     Err(why) => self.counters.dropped(why),
                 }
@@ -198,10 +228,14 @@ impl<R: Rng> Engine<R> {
 
     /// Sends the probes that are due.
     pub(super) fn probe(&mut self, now_us: u64, ports: &mut impl Ports) {
-        let mut probes = std::mem::take(&mut self.probes);
-        self.paths.timer(now_us, &mut probes);
+        let (mut peers, mut probes) = (self.peers.shared.lock(), Vec::new());
+        let due = Vec::from_iter(peers.paths.due(now_us));
+        peers.paths.timer(now_us, &mut probes);
+        self.has_news |= peers.paths.take_changed();
+        drop(peers);
+        due.into_iter().for_each(|peer| self.peers.invalidate(peer));
         let mut waits = None;
-        for (peer, size) in probes.drain(..).filter(|(_, size)| *size >= DATA_OVERHEAD) {
+        for (peer, size) in probes.into_iter().filter(|(_, size)| *size >= DATA_OVERHEAD) {
             if waits == Some(peer) {
                 continue;
             }
@@ -209,14 +243,13 @@ impl<R: Rng> Engine<R> {
             match self.send_alone(now_us, peer, meta, size, ports) {
                 Some(SendResult::Full) => {
                     waits = Some(peer);
-                    self.paths.delayed(now_us, peer);
+                    self.peers.shared.lock().paths.delayed(now_us, peer);
                 }
-                Some(SendResult::TooBig) => self.paths.refused(now_us, peer, size),
+                Some(SendResult::TooBig) => self.refused(peer, size),
                 // A failed send counts as a lost probe.
                 Some(SendResult::Ok | SendResult::Failed) | None => {}
             }
         }
-        self.probes = probes;
     }
 
     /// Sends a datagram of `len` bytes outside any batch, which would be lost together with an
@@ -234,9 +267,11 @@ impl<R: Rng> Engine<R> {
         datagram.resize(DATA_HEADER_LEN, 0);
         datagram.extend_from_slice(&meta.emit());
         datagram.resize(len, 0);
-        let to = self.sessions.endpoint(peer);
-        let sealed = self.sessions.seal(now_us, peer, &mut datagram).ok().and(to);
-        let sent = sealed.map(|to| ports.send(to, &datagram, len));
+        let mut peers = self.peers.shared.lock();
+        let to = peers.sessions.endpoint(peer);
+        let sealed = peers.sessions.seal(now_us, peer, &mut datagram).ok().and(to);
+        drop(peers);
+        let sent = sealed.map(|to| ports.send((Lane::MAIN, to), &datagram, len));
         if sent == Some(SendResult::Ok) {
             self.counters.add(Count::UdpTxCalls, 1);
             self.counters.add(Count::UdpTxDatagrams, 1);

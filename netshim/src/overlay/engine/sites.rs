@@ -11,8 +11,8 @@ use crate::counters::{Count, DropReason};
 use crate::forwarding::{End, Verdict, icmp};
 use crate::keys::PublicKey;
 use crate::service;
-use crate::session::{PeerId, SealError};
-use crate::sites::{self, LOCAL, Table};
+use crate::session::{Lane, PeerId, SealError};
+use crate::sites::{self, LOCAL};
 use crate::wire::{self, DATA_HEADER_LEN, DATA_OVERHEAD, Inner, Meta, Part, Side, TAG_LEN};
 
 /// The state of an engine that serves the links to other sites. Its peers are their gateways, and
@@ -23,8 +23,6 @@ pub(in super::super) struct Border {
     pub(in super::super) peers: BTreeMap<PeerId, (PublicKey, u8)>,
     /// The peer that gets the packets for a site.
     pub(in super::super) next_hops: BTreeMap<u8, PeerId>,
-    /// The control messages of one receive call.
-    pub(in super::super) messages: Vec<(PublicKey, Vec<u8>)>,
 }
 
 impl Border {
@@ -56,13 +54,6 @@ impl Border {
 }
 
 impl<R: Rng> Engine<R> {
-    /// Replaces the routes to other sites, and resets the clients of replicas that are gone.
-    pub(in super::super) fn set_sites(&mut self, mut table: Table, ports: &mut impl Ports) {
-        self.services.set_remote(std::mem::take(&mut table.services));
-        self.sites = Some(Box::new(table));
-        self.maintain_connections(self.now_us, ports);
-    }
-
     /// Routes a packet with an alias at either end; `None` for all others.
     pub(super) fn route_across_sites(
         &mut self,
@@ -94,7 +85,7 @@ impl<R: Rng> Engine<R> {
         let (Some(table), Some(flow)) = (&self.sites, service::places(inner)) else {
             return Verdict::Refuse(DropReason::NoPeer, icmp::Reason::NoRoute);
         };
-        if !table.passes(now_us, (inner, packet), &mut self.services.connections) {
+        if !table.passes(now_us, (inner, packet), &mut self.flows) {
             return Verdict::Refuse(DropReason::Policy, icmp::Reason::Prohibited);
         }
         let routes = &self.path.routes;
@@ -120,8 +111,8 @@ impl<R: Rng> Engine<R> {
                 _ => Verdict::Drop(DropReason::NotMine),
             };
         }
-        let connections = &mut self.services.connections;
-        if !self.sites.as_ref().is_some_and(|it| it.passes(now_us, (inner, packet), connections)) {
+        let flows = &mut self.flows;
+        if !self.sites.as_ref().is_some_and(|it| it.passes(now_us, (inner, packet), flows)) {
             return Verdict::Drop(DropReason::Policy);
         }
         // The node itself gets only replies to its own connections.
@@ -143,21 +134,22 @@ impl<R: Rng> Engine<R> {
         let Some((&peer, _)) = peers.find(|(_, (key, _))| *key == to) else { return };
         let meta = Meta { part: Part::Message, ..Meta::WHOLE }.emit();
         let mut datagram = [&[0; DATA_HEADER_LEN][..], &meta, message, &[0; TAG_LEN]].concat();
-        match (self.sessions.seal(now_us, peer, &mut datagram), self.sessions.endpoint(peer)) {
+        let sessions = &mut self.peers.shared.lock().sessions;
+        match (sessions.seal(now_us, peer, &mut datagram), sessions.endpoint(peer)) {
             (Ok(()), Some(endpoint)) => {
-                ports.send(endpoint, &datagram, datagram.len());
+                ports.send((Lane::MAIN, endpoint), &datagram, datagram.len());
                 self.counters.add(Count::UdpTxBytes, (message.len() + DATA_OVERHEAD) as u64);
             }
-            (Err(SealError::NoSession), _) => self.sessions.connect(now_us, peer),
+            (Err(SealError::NoSession), _) => sessions.connect(now_us, peer),
             _ => {}
         }
     }
 
     pub(super) fn message_received(&mut self, peer: PeerId, message: &[u8]) {
-        if let Some(border) = &mut self.border
+        if let Some(border) = &self.border
             && let Some((key, _)) = border.peers.get(&peer)
         {
-            border.messages.push((*key, message.to_vec()));
+            self.messages.push((*key, message.to_vec()));
         }
     }
 }
@@ -170,7 +162,7 @@ mod tests {
     use rand::SeedableRng as _;
     use rand::rngs::Xoshiro256PlusPlus;
 
-    use super::super::fuzz::{MEMORY_BYTES, Wires};
+    use super::super::fuzz::Wires;
     use super::*;
     use crate::addr::OVERLAY4;
     use crate::forwarding::{OwnPrefixes, Path, PodId, Pods, Routes};
@@ -178,7 +170,7 @@ mod tests {
     use crate::keys::{Psk, SecretKey};
     use crate::service::Place;
     use crate::session::{Identity, Sessions};
-    use crate::sites::{Access, alias};
+    use crate::sites::{Access, Table, alias};
 
     const NODE: Ipv4Addr = Ipv4Addr::new(100, 64, 1, 1);
     const OPEN: Ipv4Addr = Ipv4Addr::new(100, 64, 1, 2);
@@ -199,18 +191,19 @@ mod tests {
             let ip6 = std::net::Ipv6Addr::new(0xfd00, 1, 2, 0, 0, 0, 0, ip4.octets()[3].into());
             pods.insert(PodAddr { ip4, ip6 }).unwrap();
         }
-        let path = Path { routes: Routes::new(own, &[]), pods, host: true, names: true, mtu: 1400 };
+        let path =
+            Path { routes: Routes::new(own, &[]).into(), pods, host: true, names: true, mtu: 1400 };
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
         let (key, psk) = (SecretKey::from_bytes([1; 32]), Psk::from_bytes([2; 32]));
         let sessions = Sessions::new(Identity { key, psk, boot: 1, aes: true }, 0, &mut rng);
-        let mut engine = Engine::new(path, sessions, Arc::default(), rng, MEMORY_BYTES);
+        let mut engine = Engine::alone(path, sessions, Default::default(), rng);
         let access = Access { from: [(1, vec![vec![80]])].into(), ..Access::default() };
         let table = Table {
             gateways: [(1, vec![NODE]), (2, vec![NODE])].into(),
             access: [(OPEN, Arc::new(access))].into(),
             ..Table::default()
         };
-        engine.set_sites(table, &mut Wires::default());
+        engine.change(&mut Wires::default(), |tables| tables.set_sites(Some(table)));
         engine
     }
 
@@ -251,8 +244,7 @@ mod tests {
     #[test]
     fn the_session_decides_the_site_of_a_source() {
         let peers = [(PeerId(0), (PublicKey([0; 32]), 7))].into();
-        let border =
-            Border { range4: OVERLAY4, peers, next_hops: BTreeMap::new(), messages: Vec::new() };
+        let border = Border { range4: OVERLAY4, peers, next_hops: BTreeMap::new() };
         for claimed in [alias(LOCAL, CLOSED), alias(1, CLOSED), CLOSED] {
             let mut packet = udp((claimed, 5000), (alias(LOCAL, OPEN), 80));
             let mut inner = Inner::parse(&packet).unwrap();

@@ -6,12 +6,12 @@ mod services;
 mod tracked;
 
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use proptest::prelude::*;
 use rand::TryRng;
 
-use super::fuzz::{MEMORY_BYTES, Wires};
+use super::fuzz::Wires;
 use super::*;
 use crate::addr::{OVERLAY4, Prefix6};
 use crate::connections::{ACK, RST, SYN};
@@ -19,7 +19,7 @@ use crate::forwarding::{OwnPrefixes, PeerPrefixes, PodId, Pods, RESOLVER, Routes
 use crate::ipam::PodAddr;
 use crate::keys::{Psk, SecretKey};
 use crate::service::{Backend, Service, Table};
-use crate::session::{Identity, PENDING_MAX};
+use crate::session::{Identity, PENDING_MAX, Sessions};
 use crate::wire::{
     GSO_TCPV4, GSO_UDP_L4, PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP, Part, fill_ipv4_checksum,
     fold, sum_words,
@@ -68,7 +68,7 @@ struct World {
     now_us: u64,
     engines: [Engine<TestRng>; 2],
     ports: [Wires; 2],
-    counters: [Arc<Counters>; 2],
+    counters: [CountersRef; 2],
 }
 
 impl World {
@@ -78,7 +78,7 @@ impl World {
 
     fn with(offload: bool, egress: bool) -> Self {
         let keys = [1u8, 2, 3].map(|n| SecretKey::from_bytes([n; 32]));
-        let counters = [Arc::new(Counters::default()), Arc::new(Counters::default())];
+        let counters = <[CountersRef; 2]>::default();
         let engine = |at: usize| {
             let me = at as u16 + 1;
             let mut rng = TestRng(at as u64);
@@ -119,9 +119,9 @@ impl World {
                 ip6: format!("fd00:1:2:0:0:{me:x}:0:102").parse().unwrap(),
             })
             .unwrap();
-            let routes = Routes::new(own, &prefixes);
+            let routes = Routes::new(own, &prefixes).into();
             let path = Path { routes, pods, host: true, names: true, mtu: MTU };
-            Engine::new(path, sessions, counters[at].clone(), rng, MEMORY_BYTES)
+            Engine::alone(path, sessions, counters[at].clone(), rng)
         };
         let ports =
             [Wires { offload, ..Default::default() }, Wires { offload, ..Default::default() }];
@@ -164,7 +164,7 @@ impl World {
             recovering: false,
         };
         for at in 0..2 {
-            self.engines[at].set_services(table.clone(), &mut self.ports[at]);
+            self.engines[at].change(&mut self.ports[at], |it| it.set_services(table.clone()));
         }
     }
 
@@ -234,7 +234,7 @@ impl World {
     fn hostile_peer(&mut self, meta: Meta, packet: &[u8]) {
         let peer = PeerId(0);
         let engine = &mut self.engines[0];
-        engine.seal_to(self.now_us, peer, meta, packet.len(), &mut self.ports[0], |out| {
+        engine.send_to(peer, meta, packet.len(), &mut self.ports[0], |out| {
             out.copy_from_slice(packet);
             Some(())
         });
@@ -395,8 +395,7 @@ fn a_peers_metadata_is_validated() {
     world.ports[1].written.clear();
     for index in 0..3 {
         let packet = tcp(pod4(1), pod4(2), 100);
-        world.engines[0].seal_to(
-            world.now_us,
+        world.engines[0].send_to(
             PeerId(0),
             meta(Part::Tcp, true, index),
             packet.len(),
@@ -512,6 +511,7 @@ fn a_silent_peer_holds_a_bounded_queue_and_nothing_grows() {
     for _ in 0..1_000 {
         world.pod_sends(0, VnetHdr::default(), &udp(pod4(1), pod4(3), &[0; 1_000]));
     }
+    world.engines[0].flush(&mut world.ports[0]);
     assert_eq!(world.drops(0, DropReason::PendingFull), 1_000 - PENDING_MAX as u64);
     for _ in 0..400 {
         world.now_us += 100_000;

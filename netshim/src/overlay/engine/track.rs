@@ -38,19 +38,20 @@ impl<R: Rng> Engine<R> {
         }
     }
 
-    /// When [`Engine::maintain_connections`] is due.
-    pub(super) fn connections_deadline(&self) -> Option<u64> {
-        self.services.needs_cleanup().then_some(0).or(self.services.connections.next_deadline())
-    }
-
     /// Does a bounded part of the table's upkeep.
-    pub(in super::super) fn maintain_connections(&mut self, now_us: u64, ports: &mut impl Ports) {
-        for client in self.services.clean_up(now_us) {
-            let bytes = reset::segment((client.from, client.to), client.sequence, None);
-            self.local(client.client, VnetHdr::default(), &bytes, ports);
-        }
-        for flow in self.services.connections.expire(now_us) {
-            self.send_keepalive(now_us, &flow, ports);
+    pub(super) fn maintain_connections(&mut self, now_us: u64, ports: &mut impl Ports) {
+        self.flows.due_us = None;
+        let watched = std::mem::take(&mut self.flows.watched);
+        for number in (0..self.flows.shards.len()).filter(|number| watched >> number & 1 != 0) {
+            let mut shard = self.flows.lock(number);
+            let (resets, probes) = (shard.clean_up(now_us), shard.connections.expire(now_us));
+            shard.watch();
+            drop(shard);
+            for client in resets {
+                let bytes = reset::segment((client.from, client.to), client.sequence, None);
+                self.local(client.client, VnetHdr::default(), &bytes, ports);
+            }
+            probes.iter().for_each(|flow| self.send_keepalive(now_us, flow, ports));
         }
     }
 
@@ -65,14 +66,14 @@ impl<R: Rng> Engine<R> {
         let bytes = reset::keepalive(way, flow.sequence.wrapping_sub(u32::from(flow.probes) << 29));
         match to {
             Some(End::Peer(peer)) => {
-                self.seal_to(now_us, peer, Meta::WHOLE, bytes.len(), ports, |out| {
+                self.send_to(peer, Meta::WHOLE, bytes.len(), ports, |out| {
                     (out.len() == bytes.len()).then(|| out.copy_from_slice(&bytes))
                 });
             }
             Some(to @ End::Pod(_)) => self.local(to, VnetHdr::default(), &bytes, ports),
             // Its pod or node may not be known yet.
             None if self.path.routes.in_overlay(flow.backend.0.into()) => {}
-            _ => self.services.connections.assume_established(now_us, flow),
+            _ => self.flows.of(flow.client.1).connections.assume_established(now_us, flow),
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Address translation for packets to and from services.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use rand::Rng;
 
 use super::{Engine, Ports};
+use crate::connections::Segment;
 use crate::counters::DropReason;
 use crate::forwarding::{End, icmp, reset};
-use crate::service::{self, Outward, Place, Table, TableUpdate};
+use crate::service::{self, Inward, Outward, Place, Reply};
 use crate::session::PeerId;
 use crate::sites;
 use crate::wire::{self, Inner, PROTOCOL_ICMP, PROTOCOL_TCP, Side, VnetHdr};
@@ -41,22 +42,6 @@ impl Route {
 }
 
 impl<R: Rng> Engine<R> {
-    /// Replaces the services, and resets the clients of removed replicas.
-    pub(in super::super) fn set_services(&mut self, table: Table, ports: &mut impl Ports) {
-        self.services.set(table);
-        self.maintain_connections(self.now_us, ports);
-    }
-
-    /// The same for a change of the services.
-    pub(in super::super) fn update_services(
-        &mut self,
-        update: TableUpdate,
-        ports: &mut impl Ports,
-    ) {
-        self.services.update(update);
-        self.maintain_connections(self.now_us, ports);
-    }
-
     /// Translates a packet from a pod or the host. Returns `None` if it has been handled
     /// completely.
     pub(super) fn outward(
@@ -74,21 +59,27 @@ impl<R: Rng> Engine<R> {
         let to_service = self.is_service(inner.destination);
         let asks = to_machine || to_service;
         // Replies from the external backends of a service arrive through the host.
-        let answers = (is_pod || from == End::Host) && self.services.in_use();
+        let answers = (is_pod || from == End::Host) && self.flows.shards.has_translated();
         // An invalid source is reported by the routing step.
         if !(asks || answers) || self.path.check_source(from, inner.source).is_err() {
             return Some(Route::default());
         }
         let sent = service::places(inner);
-        if answers {
-            if let Some(end) = self.answer(now_us, inner, packet, open) {
+        let (source_port, destination_port) = inner.ports.unwrap_or_default();
+        let is_hairpin = self.flows.shards.has_hairpins();
+        if answers && (is_hairpin || !self.path.routes.is_service(inner.destination)) {
+            let reply = match is_pod {
+                true => self.flows.of(destination_port).reply(now_us, inner, packet),
+                false => {
+                    self.flows.of(destination_port).inward(now_us, inner, packet).map(Reply::Local)
+                }
+            };
+            if let Some(Reply::Local(reply)) = reply {
+                let end = restore_reply(reply, inner, packet, open);
                 let is_wanted = end != End::Host || !reset::answers_keepalive(inner, packet);
                 return is_wanted.then_some(Route { to: Some(end), sent });
             }
-            if is_pod
-                && !to_service
-                && let Some((gateway, client)) = self.services.external_reply(now_us, inner, packet)
-            {
+            if let Some(Reply::External(gateway, client)) = reply {
                 // A restarted agent does not know its peers yet. Through the host, the reply would
                 // come from another address, and the client would reset the connection.
                 let Some(peer) = self.path.routes.peer_of(gateway.into()) else {
@@ -100,7 +91,9 @@ impl<R: Rng> Engine<R> {
             }
         }
         if !asks {
-            self.services.direct(inner, packet);
+            if Segment::of(inner, packet).is_some_and(|segment| segment.opens()) {
+                self.flows.of(source_port).direct(inner, packet);
+            }
             return Some(Route::default());
         }
         let (IpAddr::V4(ip), Some((_, port))) = (inner.destination, inner.ports) else {
@@ -128,7 +121,9 @@ impl<R: Rng> Engine<R> {
             }
             None => path.end_of(ip),
         };
-        match self.services.outward(now_us, from, (inner, packet), service, end_of) {
+        let way =
+            self.flows.of(source_port).outward(now_us, from, (inner, packet), service, end_of);
+        match way {
             Outward::To(backend, source) => {
                 wire::readdress(packet, inner, Side::Destination, backend, open);
                 // A client that is its own backend gets a different source address, for which there
@@ -154,10 +149,15 @@ impl<R: Rng> Engine<R> {
         }
     }
 
+    fn has_service(&self, ip: Ipv4Addr) -> bool {
+        let is_remote = self.sites.as_ref().is_some_and(|sites| sites.services.contains_key(&ip));
+        is_remote || self.services.services.contains_key(&ip)
+    }
+
     /// Whether an address is in the range of services, or the alias of one.
     fn is_service(&self, address: IpAddr) -> bool {
         let is_alias = |ip| match sites::site_of(ip) {
-            Some(site) => self.sites.is_some() && (site == sites::LOCAL || self.services.has(ip)),
+            Some(site) => self.sites.is_some() && (site == sites::LOCAL || self.has_service(ip)),
             None => false,
         };
         self.path.routes.is_service(address) || matches!(address, IpAddr::V4(ip) if is_alias(ip))
@@ -171,11 +171,10 @@ impl<R: Rng> Engine<R> {
         packet: &mut [u8],
         open: bool,
     ) -> Option<End> {
-        let answer = self.services.inward(now_us, inner, packet)?;
-        self.following = answer.flow;
-        wire::readdress(packet, inner, Side::Source, answer.from, open);
-        readdress(packet, inner, Side::Destination, answer.to, open);
-        Some(answer.end)
+        let (_, port) = inner.ports?;
+        let reply = self.flows.of(port).inward(now_us, inner, packet)?;
+        self.following = Some((port, reply.key));
+        Some(restore_reply(reply, inner, packet, open))
     }
 
     /// Translates a packet from a peer: a reply to a local client, or a packet of an external
@@ -191,7 +190,7 @@ impl<R: Rng> Engine<R> {
         packet: &mut [u8],
         open: bool,
     ) -> Result<Option<End>, DropReason> {
-        self.services.on_peer_packet(peer);
+        self.flows.shards.silent.on_packet(peer);
         if self.path.routes.is_outside(inner.source) {
             let (Some(ends), Some(pod), Some(gateway)) = (
                 service::places(inner),
@@ -200,11 +199,14 @@ impl<R: Rng> Engine<R> {
             ) else {
                 return Ok(None);
             };
-            let client = self.services.external_request(now_us, gateway, ends, (inner, packet));
+            let client =
+                self.flows.of(ends.0.1).external_request(now_us, gateway, ends, (inner, packet));
             readdress(packet, inner, Side::Source, client.or(Err(DropReason::FlowsFull))?, open);
             return Ok(Some(End::Pod(pod)));
         }
-        if !self.services.in_use() || self.path.routes.peer_of(inner.source) != Some(peer) {
+        if !self.flows.shards.has_translated()
+            || self.path.routes.peer_of(inner.source) != Some(peer)
+        {
             return Ok(None);
         }
         match self.answer(now_us, inner, packet, open) {
@@ -217,9 +219,14 @@ impl<R: Rng> Engine<R> {
 
     /// Passes an ICMP error about a reply on to the replica that sent it. That is how a replica
     /// learns of a narrow hop towards its client.
-    fn error_to_replica(&self, from: End, inner: &mut Inner, packet: &mut [u8]) -> Option<Route> {
+    fn error_to_replica(
+        &mut self,
+        from: End,
+        inner: &mut Inner,
+        packet: &mut [u8],
+    ) -> Option<Route> {
         let (protocol, quoted) = icmp::quoted_flow(inner, packet)?;
-        let sent = self.services.original_reply(from, protocol, quoted)?;
+        let sent = self.flows.of(quoted.1.1).original_reply(from, protocol, quoted)?;
         let to = self.path.end_of(sent.0.0).filter(|to| *to != End::Host)?;
         // A peer accepts no router's address as a source.
         let IpAddr::V4(gateway) = self.path.routes.gateway(inner.source)? else { return None };
@@ -235,7 +242,7 @@ impl<R: Rng> Engine<R> {
         packet: &mut [u8],
         ports: &mut impl Ports,
     ) -> Option<Route> {
-        let known = matches!(inner.destination, IpAddr::V4(ip) if self.services.has(ip));
+        let known = matches!(inner.destination, IpAddr::V4(ip) if self.has_service(ip));
         let echo = inner.protocol == PROTOCOL_ICMP && packet.get(inner.header_len) == Some(&8);
         if !self.is_service(inner.destination) {
             return Some(Route::default());
@@ -272,6 +279,13 @@ impl<R: Rng> Engine<R> {
             self.local(from, VnetHdr::default(), &bytes, ports);
         }
     }
+}
+
+/// Gives a reply the addresses that its client has used, and returns where that is.
+fn restore_reply(reply: Inward, inner: &mut Inner, packet: &mut [u8], open: bool) -> End {
+    wire::readdress(packet, inner, Side::Source, reply.from, open);
+    readdress(packet, inner, Side::Destination, reply.to, open);
+    reply.end
 }
 
 /// Most packets keep the client's address and port, and need no rewrite.

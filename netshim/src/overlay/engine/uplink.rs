@@ -1,6 +1,6 @@
 //! The queue for the link to other nodes.
 //!
-//! The kernel sees all traffic to a peer as one flow, so it cannot share a full link between pods.
+//! The kernel sees only a few flows to each peer, so it cannot share a full link between pods.
 //! As with byte queue limits, it therefore gets only as much as keeps the link busy. The rest waits
 //! here, where tenants take turns. Packets that do not leave the node never come here.
 
@@ -9,10 +9,11 @@ use std::net::SocketAddr;
 use limits::Limit;
 use rand::Rng;
 
-use super::{Engine, Ports, SendResult};
+use super::{Engine, Output, Ports, SendResult};
 use crate::counters::{Count, DropReason};
 use crate::overlay::fair_queue::FairQueue;
-use crate::session::PeerId;
+use crate::session::{Lane, PeerId, SealError};
+use crate::wire::{DATA_HEADER_LEN, TAG_LEN};
 
 const QUANTUM_BYTES: u32 = 16_384;
 /// The bounds of what the kernel may hold. The socket's buffer is no larger.
@@ -35,7 +36,7 @@ const STALL_US: u64 = 250_000;
 /// Sealed datagrams of one send call.
 struct Datagrams {
     peer: PeerId,
-    to: SocketAddr,
+    to: (Lane, SocketAddr),
     bytes: Vec<u8>,
     segment: usize,
     since_us: u64,
@@ -104,11 +105,23 @@ impl Uplink {
 impl<R: Rng> Engine<R> {
     /// Sends the batch, or queues it as the current tenant's. Returns `false` if it was empty.
     pub(in super::super) fn flush(&mut self, ports: &mut impl Ports) -> bool {
-        let Some(peer) = self.batch.to else { return false };
+        let Some((peer, lane)) = self.batch.to else { return false };
         let (len, segment, now_us) = (self.batch.len, self.batch.segment, self.now_us);
         self.batch.clear();
-        let Some(to) = self.sessions.endpoint(peer) else { return false };
-        if self.sessions.is_silent(now_us, peer) {
+        let lane = self.usable_lane(peer, lane, ports);
+        let bytes = self.batch.buffer.get_mut(..len).unwrap_or_default();
+        let sealed = self.peers.get(now_us, peer).and_then(|view| {
+            let (session, endpoint) = view.session.as_ref()?;
+            let endpoint =
+                session.seal((lane, self.lanes.workers), bytes, segment).map(|()| *endpoint)?;
+            view.note_sent(now_us);
+            Some(((lane, endpoint), view.is_silent))
+        });
+        let Some((to, is_silent)) = sealed else {
+            self.hold(peer, (len, segment), ports);
+            return true;
+        };
+        if is_silent {
             self.uplink.unpaced_until_us = now_us + UNPACED_US;
         }
         if self.uplink.queue.is_idle() && self.uplink.room == 0 {
@@ -130,6 +143,28 @@ impl<R: Rng> Engine<R> {
             self.drain_uplink(ports);
         }
         true
+    }
+
+    /// Keeps the batch's datagrams until a session is up, unless another worker has just made one.
+    fn hold(&mut self, peer: PeerId, (len, segment): (usize, usize), ports: &mut impl Ports) {
+        let key = self.peers.key(peer);
+        let mut peers = self.peers.shared.lock();
+        let to = peers.sessions.endpoint(peer).filter(|_| peers.sessions.key(peer) == key);
+        for datagram in self.batch.buffer.get_mut(..len).unwrap_or_default().chunks_mut(segment) {
+            match to.map(|to| (to, peers.sessions.seal(self.now_us, peer, datagram))) {
+                Some((to, Ok(()))) => {
+                    self.outputs.push(Output::Send { to, bytes: datagram.into() })
+                }
+                Some((_, Err(SealError::NoSession))) => {
+                    let plain = datagram.get(DATA_HEADER_LEN..datagram.len() - TAG_LEN);
+                    let lost = peers.sessions.hold(peer, plain.unwrap_or_default());
+                    self.counters.dropped_many(DropReason::PendingFull, lost);
+                }
+                _ => self.counters.dropped(DropReason::NoPeer),
+            }
+        }
+        drop(peers);
+        self.act(ports);
     }
 
     /// Sends what the link has room for. A tenant that has been quiet need not wait for room.
@@ -179,7 +214,7 @@ impl<R: Rng> Engine<R> {
             SendResult::Full => return false,
             SendResult::TooBig => {
                 self.counters.dropped_many(DropReason::UnderlayMtu, count);
-                self.paths.refused(self.now_us, peer, segment);
+                self.refused(peer, segment);
             }
             SendResult::Failed => self.counters.dropped_many(DropReason::SendFailed, count),
         }

@@ -11,6 +11,7 @@ use crate::forwarding::PodId;
 use crate::gauges::Owner;
 use crate::ipam::PodAddr;
 use crate::service::{Backend, Service, Table};
+use crate::session::Lane;
 use crate::wire::{self, Inner, PROTOCOL_TCP, PROTOCOL_UDP, VnetHdr};
 
 const MS: u64 = 1_000_000;
@@ -84,7 +85,7 @@ impl Inputs for Kernel {
 }
 
 impl Ports for Kernel {
-    fn send(&mut self, _: SocketAddr, bytes: &[u8], segment: usize) -> SendResult {
+    fn send(&mut self, _: (Lane, SocketAddr), bytes: &[u8], segment: usize) -> SendResult {
         self.now_ns += WRITE_NS[0];
         let time_ns = bytes.len() as u64 * self.link_ns_per_byte;
         self.link_free_ns = self.link_free_ns.max(self.now_ns) + time_ns;
@@ -93,7 +94,7 @@ impl Ports for Kernel {
         SendResult::Ok
     }
 
-    fn unsent_bytes(&self) -> usize {
+    fn unsent_bytes(&mut self) -> usize {
         let waiting = self.link_free_ns.saturating_sub(self.now_ns) / self.link_ns_per_byte.max(1);
         waiting as usize + self.stuck_bytes
     }
@@ -141,7 +142,7 @@ impl Node {
         self.turns.ready(input);
     }
 
-    /// Runs as the data thread does. Returns the times at which the first traffic has come.
+    /// Runs as the overlay does. Returns the times at which the first traffic has come.
     fn run(&mut self, duration_ns: u64, traffic: &[Traffic]) -> Vec<u64> {
         let start_ns = self.kernel.now_ns;
         let (mut due_ns, mut first) = (vec![start_ns; traffic.len()], Vec::new());
@@ -224,7 +225,7 @@ fn a_real_client_gets_through_a_flood_with_forged_sources_at_its_second_try() {
         let backend = Backend::new(pod(1, 3), true);
         let backends = Service { backends: [backend].into(), ..Service::default() };
         let table = Table { services: [(service, backends)].into(), ..Table::default() };
-        node.pair.engines[0].set_services(table, &mut node.kernel);
+        node.pair.engines[0].change(&mut node.kernel, |tables| tables.set_services(table));
         let syn = |from: u32, port| {
             let mut packet = packet(PROTOCOL_TCP, from.into(), (to, port), 60);
             packet[33] = 0x02;

@@ -8,24 +8,32 @@ use netshim::service::{Service, Table, kept};
 
 use super::*;
 
-const SERVICE: Ipv4Addr = Ipv4Addr::new(100, 124, 0, 7);
+pub(super) const SERVICE: Ipv4Addr = Ipv4Addr::new(100, 124, 0, 7);
 
-fn open_file() -> File {
+pub(super) fn open_file() -> File {
     File::from(
         nix::sys::memfd::memfd_create("flows", nix::sys::memfd::MFdFlags::MFD_CLOEXEC).unwrap(),
     )
 }
 
-fn content(file: &File) -> Vec<u8> {
+pub(super) fn content(file: &File) -> Vec<u8> {
     std::fs::read(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file))).unwrap()
 }
 
-/// Gives a node's overlay its file, and a service with this replica.
-fn serve(node: &Node, file: &File, replica: &Pod) {
-    node.overlay().persist_flows(file.try_clone().unwrap()).unwrap();
+/// Restarts a node's overlay with this file.
+fn restart_with(net: &mut Net, file: &File) {
+    drop(net.nodes[0].overlay.take());
+    net.nodes[0].flows = Some(file.try_clone().unwrap());
+    net.nodes[0].start();
+    net.introduce();
+}
+
+/// Gives a node's overlay a service with this replica.
+pub(super) fn serve(node: &Node, replica: &Pod) {
     let backends = [Backend::new(replica.addr.ip4, true)].into();
     let services = [(SERVICE, Service { backends, ..Service::default() })].into();
-    node.overlay().set_services(Table { services, complete: true, ..Table::default() }).unwrap();
+    node.overlay().set_services(Table { services, complete: true, ..Table::default() });
+    node.overlay().settle();
 }
 
 #[test]
@@ -34,9 +42,10 @@ fn idle_connections_of_release_0_5_stay_and_its_abandoned_handshakes_go() {
         return;
     }
     let mut net = Net::new(&[Options::default(); 2]);
-    let (client, replica) = (net.nodes[0].pod(), net.nodes[1].pod());
     let file = open_file();
-    serve(&net.nodes[0], &file, &replica);
+    restart_with(&mut net, &file);
+    let (client, replica) = (net.nodes[0].pod(), net.nodes[1].pod());
+    serve(&net.nodes[0], &replica);
     let listener = inside(&replica.netns, || TcpListener::bind("0.0.0.0:80").unwrap());
     let connect = || TcpStream::connect((SERVICE, 80)).unwrap();
     // One client is a pod, and one is the node.
@@ -57,11 +66,11 @@ fn idle_connections_of_release_0_5_stay_and_its_abandoned_handshakes_go() {
     }
     let file = open_file();
     file.write_all_at(records.as_flattened(), 0).unwrap();
-    net.nodes[0].start();
+    net.nodes[0].flows = Some(file.try_clone().unwrap());
+    net.nodes[0].restart_agent("", &[&client]);
     net.introduce();
-    let (addr, tun) = (client.addr, client.tun.try_clone().unwrap());
-    net.nodes[0].overlay().add_pod(addr.ip4, addr.ip6, tun).unwrap();
-    serve(&net.nodes[0], &file, &replica);
+    serve(&net.nodes[0], &replica);
+    net.nodes[0].commit();
 
     // The state is in bits 3 to 5, and 6 is that of an established connection.
     let established = || {
@@ -84,8 +93,10 @@ fn the_file_grows_with_the_table_and_shrinks_when_the_pod_has_gone() {
         return;
     }
     let mut net = Net::new(&[Options::default()]);
-    let (client, replica, file) = (net.nodes[0].pod(), net.nodes[0].pod(), open_file());
-    serve(&net.nodes[0], &file, &replica);
+    let file = open_file();
+    restart_with(&mut net, &file);
+    let (client, replica) = (net.nodes[0].pod(), net.nodes[0].pod());
+    serve(&net.nodes[0], &replica);
     let socket = inside(&client.netns, || UdpSocket::bind("0.0.0.0:0").unwrap());
     let readings = || net.nodes[0].overlay().limits();
     let used = || readings().iter().find(|it| it.limit.name() == "connections").unwrap().used;
@@ -97,7 +108,8 @@ fn the_file_grows_with_the_table_and_shrinks_when_the_pod_has_gone() {
     }
     assert_eq!(kept(&content(&file)).count(), 16_000);
     let len = content(&file).len();
-    net.nodes[0].overlay().remove_pod(client.addr.ip4).unwrap();
+    net.nodes[0].overlay().remove_pod(client.addr.ip4);
+    net.nodes[0].overlay().settle();
     eventually("the table is empty", || used() == 0);
     assert!(kept(&content(&file)).count() == 0 && content(&file).len() <= len / 2);
 }

@@ -19,7 +19,9 @@ fn pod_interfaces_are_as_configured() {
     let pod = net.nodes[0].pod();
     let show = |what: &'static str| inside(&pod.netns, move || support::ip_output(what));
     let link = show("-d link show eth0");
-    for wanted in ["mtu 1400", "qlen 1000", "gso_max_segs 45", "UP", "persist on", "vnet_hdr on"] {
+    for wanted in
+        ["mtu 1400", "qlen 1000", "gso_max_segs 45", "UP", "persist on", "vnet_hdr on", "noqueue"]
+    {
         assert!(link.contains(wanted), "{wanted}: {link}");
     }
     let addresses = show("addr show eth0");
@@ -51,6 +53,7 @@ fn the_host_interface_follows_the_prefix_and_goes_on_request() {
         overlay6,
         mtu: MTU,
         offload: true,
+        multi_queue: false,
     };
     // A second attach fails while the first holds the interface.
     let busy = config(1);
@@ -110,7 +113,8 @@ fn pods_go_out_through_their_host_and_reach_nothing_of_any_host() {
             netshim::nft::apply(&[]).unwrap();
             netshim::nft::apply(&[]).unwrap();
         });
-        node.overlay().set_egress(true).unwrap();
+        node.overlay().set_egress(true);
+        node.overlay().settle();
     }
     let rules = ruleset(&net.nodes[0]);
     for rule in ["masquerade", "hook forward", "reject with tcp reset", "ct direction reply accept"]

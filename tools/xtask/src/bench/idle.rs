@@ -11,7 +11,7 @@ use super::{Better, Figure, Options, Report};
 use crate::run;
 
 const PODS: u32 = 100;
-/// The agent's CPU time, in percent of one CPU.
+/// The CPU time of the agent and the overlay process, in percent of one CPU.
 const AGENT_PERCENT: f64 = 0.5;
 /// Private memory of a shim, in kB.
 const SHIM_KB: f64 = 250.0;
@@ -100,14 +100,16 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
         bail!("{} shims for {PODS} pods", shims.len());
     }
     let all_shims = || shims.iter().map(|pid| cpu_ns(*pid)).sum::<u64>();
-    let (began, agent_ns, shims_ns) = (Instant::now(), cpu_ns(agent), all_shims());
+    let overlay = node.0.overlay_of("n1")?.parse()?;
+    let with_overlay = || cpu_ns(agent) + cpu_ns(overlay);
+    let (began, agent_ns, shims_ns) = (Instant::now(), with_overlay(), all_shims());
     std::thread::sleep(if options.quick { MEASURED_QUICK } else { MEASURED });
     let ns = began.elapsed().as_nanos() as f64;
     let percent = |from: u64, to: u64| Some(to.saturating_sub(from) as f64 / ns * 100.0);
     let figure = |name: &str, value, unit: &str| {
         Figure::new("container", format!("{PREFIX}{name}"), value, unit, Better::Lower)
     };
-    let cpu = percent(agent_ns, cpu_ns(agent));
+    let cpu = percent(agent_ns, with_overlay());
     report.add(figure("agent_cpu", cpu, "% of a CPU").goal(AGENT_PERCENT))?;
     report.add(figure("shims_cpu", percent(shims_ns, all_shims()), "% of a CPU"))?;
     let status = std::fs::read_to_string(format!("/proc/{agent}/status")).unwrap_or_default();

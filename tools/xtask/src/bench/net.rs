@@ -16,11 +16,12 @@ use crate::run;
 mod lab;
 mod neighbours;
 mod nodes;
+mod overlay;
 mod programs;
 mod traffic;
 
 /// The prefixes of the metric names.
-pub(crate) const NAMES: [&str; 18] = [
+pub(crate) const NAMES: [&str; 22] = [
     "update",
     "scale",
     "drain",
@@ -39,6 +40,10 @@ pub(crate) const NAMES: [&str; 18] = [
     "neighbour_",
     "handshakes_",
     "table_",
+    "workers_",
+    "jumbo_",
+    "memory_",
+    "outage_",
 ];
 /// CPU time ratios, as (the example's name, our name, upper bound).
 const COSTS: [(&str, &str, f64); 4] = [

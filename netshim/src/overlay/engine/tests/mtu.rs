@@ -71,7 +71,7 @@ fn the_mss_is_clamped_in_both_directions() {
     // The reverse path is not narrow, so only node 1 knows the limit.
     syn[12..20].copy_from_slice(&[pod4(2).octets(), pod4(1).octets()].concat());
     fill_ipv4_checksum(&mut syn, 20);
-    assert_eq!(world.engines[1].paths.narrow(PeerId(0)), None);
+    assert_eq!(world.engines[1].peers.shared.lock().paths.narrow(PeerId(0)), None);
     world.pod_sends(1, VnetHdr::default(), &syn);
     world.settle();
     assert_eq!(world.came_out(0).2[42..44], most.to_be_bytes(), "as it arrives");

@@ -39,7 +39,8 @@ fn a_service_is_one_address_there_and_back() {
     assert_eq!((written[0].2[12..16].to_vec(), written[0].2[20]), (FRONT.octets().to_vec(), 0));
     // When the replica's node is gone, the client gets an unsolicited reset.
     let mut ports = std::mem::take(&mut world.ports[0]);
-    world.engines[0].set_services(Table { complete: true, ..Table::default() }, &mut ports);
+    let table = Table { complete: true, ..Table::default() };
+    world.engines[0].change(&mut ports, |tables| tables.set_services(table));
     world.ports[0] = ports;
     let (to, inner, packet) = world.came_out(0);
     assert_eq!((to, inner.ports, packet[33]), (POD, Some((80, 999)), 4));

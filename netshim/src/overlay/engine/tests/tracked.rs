@@ -39,7 +39,8 @@ impl World {
         let pods = others.iter().map(|ip| (*ip, 1)).chain([(pod4(1), 0)]).collect();
         let rules = Rules { pods, apps: vec![closed, Sides::default()].into(), ..Rules::default() };
         for at in 0..2 {
-            self.engines[at].set_rules(rules.clone(), &mut self.ports[at]);
+            self.engines[at]
+                .change(&mut self.ports[at], |it| it.set_rules(self.now_us, rules.clone()));
         }
     }
 }
@@ -75,9 +76,10 @@ fn the_next_pod_with_an_address_inherits_no_entries() {
     for to in [(FRONT, 80), (OUTSIDE, 80)] {
         assert!(world.carries(0, POD, &segment(client, to, SYN, 0)));
     }
-    assert_eq!(world.engines[0].services.connections.len(), 2);
-    world.engines[0].remove_pod(pod4(1).into(), &mut world.ports[0]);
-    assert_eq!(world.engines[0].services.connections.len(), 0);
+    assert_eq!(world.engines[0].flows.lock(0).connections.len(), 2);
+    world.engines[0]
+        .change(&mut world.ports[0], |it| _ = it.remove_pod(world.now_us, pod4(1).into()));
+    assert_eq!(world.engines[0].flows.lock(0).connections.len(), 0);
 }
 
 #[test]
@@ -86,7 +88,7 @@ fn a_pod_that_fills_its_share_is_refused_alone_until_it_closes_some() {
         [(Limit::Connections, (FRONT, 80), SHARE), (Limit::Conntrack, (OUTSIDE, 80), 512)]
     {
         let mut world = World::with_neighbour();
-        world.engines[0].services.connections.set_conntrack_max(1_024);
+        world.engines[0].flows.lock(0).connections.set_conntrack_max(1_024);
         let mut connects = |(end, ip), port| {
             let (at, from, server) =
                 if to.0 == FRONT { (1, POD, (pod4(2), 80)) } else { (0, End::Host, to) };
@@ -115,7 +117,7 @@ fn vanished_clients_expire_on_the_entry_node_and_on_the_replicas() {
     let owners = [0, 1].map(|at| world.counters[at].limit(Limit::Handshakes).owner());
     assert_eq!(owners, [FRONT, pod4(2)].map(|ip| Some(Owner::Port((ip, 80)))));
     world.run(32_000_000);
-    assert_eq!(world.engines.each_ref().map(|it| it.services.connections.len()), [0, 0]);
+    assert_eq!(world.engines.each_mut().map(|it| it.flows.lock(0).connections.len()), [0, 0]);
 }
 
 #[test]
@@ -132,8 +134,8 @@ fn the_table_of_release_0_5_is_probed_and_only_its_live_connections_stay() {
     let gateway = (Ipv4Addr::new(100, 64, 1, 1), 0);
     let arrived =
         Vec::from_iter((0..1_000).flat_map(|port| record([3, 0], gateway, (OUTSIDE, port))));
-    world.engines[0].services.restore(world.now_us, 0, &entered);
-    world.engines[1].services.restore(world.now_us, 0, &arrived);
+    world.engines[0].flows.lock(0).restore(world.now_us, 0, &entered);
+    world.engines[1].flows.lock(0).restore(world.now_us, 0, &arrived);
     world.run(7_000_000);
     // Each pod answers as a kernel would that has only the connections from port 7.
     for at in 0..2 {
@@ -152,7 +154,7 @@ fn the_table_of_release_0_5_is_probed_and_only_its_live_connections_stay() {
     assert!(sent_out.map(|(_, _, packet)| packet[33]).all(|flags| flags == ACK), "no reset");
     world.run(3_600_000_000);
     world.ports.iter_mut().for_each(|ports| ports.written.clear());
-    assert_eq!(world.engines.each_ref().map(|it| it.services.connections.len()), [2, 1]);
+    assert_eq!(world.engines.each_mut().map(|it| it.flows.lock(0).connections.len()), [2, 1]);
     for client in [(OUTSIDE, 7), (pod4(1), 7)] {
         world.pod_sends(1, VnetHdr::default(), &segment((pod4(2), 80), client, ACK, 5));
         world.settle();
@@ -199,7 +201,7 @@ fn a_reply_for_an_entry_node_that_is_not_known_yet_does_not_leave_through_the_ho
         overlay6: "fd00:1:2::/48".parse().unwrap(),
         egress: true,
     };
-    world.engines[1].path.routes = Routes::new(own, &[]);
+    world.engines[1].path.routes = Routes::new(own, &[]).into();
     assert!(!world.carries(1, POD, &segment((pod4(2), 80), client, SYN | ACK, 0)));
     assert_eq!(world.drops(1, DropReason::NoPeer), 1);
 }
@@ -210,7 +212,7 @@ fn a_pod_that_may_call_nobody_answers_a_datagram_that_the_host_forwards_to_it() 
     let silent = Sides { from: None, to: Some(Arc::new(AllowList::default())) };
     let rules =
         Rules { pods: [(pod4(1), 0)].into(), apps: vec![silent].into(), ..Rules::default() };
-    world.engines[0].set_rules(rules, &mut world.ports[0]);
+    world.engines[0].change(&mut world.ports[0], |it| it.set_rules(world.now_us, rules));
     let (client, server) = ((OUTSIDE, 4_000), (pod4(1), 53));
     assert!(!world.carries(0, POD, &datagram(server, client)));
     assert!(world.carries(0, End::Host, &datagram(client, server)));

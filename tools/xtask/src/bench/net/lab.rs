@@ -39,11 +39,20 @@ pub(super) type Routes = [Route; 4];
 pub(super) struct Lab {
     pub(super) busy: Routes,
     pub(super) quiet: Routes,
-    /// None for the kernel.
-    pub(super) agents: Vec<u32>,
+    /// The overlay process of each node, or its agent in release 0.5. None for the kernel.
+    pub(super) overlays: Vec<u32>,
+    /// The agents that are not among those.
+    agents: Vec<u32>,
     _servers: Vec<Server>,
     _namespaces: Vec<Namespace>,
-    _flock: Option<Flock>,
+    flock: Option<Flock>,
+}
+
+/// What differs from a dev flock's defaults.
+pub(super) struct LabOptions {
+    pub(super) workers: Option<u8>,
+    /// Of the links between the nodes.
+    pub(super) mtu: Option<u16>,
 }
 
 impl Lab {
@@ -54,23 +63,39 @@ impl Lab {
     ) -> Result<Self> {
         let servers = busy[..2].iter().chain(&quiet[..2]);
         let servers = servers.map(|route| Server::start(&route.server, route.to.port()));
-        let agents = flock.iter().flat_map(|flock| ["n1", "n2"].map(|node| flock.agent_of(node)));
-        Ok(Self {
-            _servers: servers.collect::<Result<_>>()?,
-            agents: agents.map(|pid| Ok(pid?.parse()?)).collect::<Result<_>>()?,
-            busy,
-            quiet,
-            _namespaces: namespaces,
-            _flock: flock,
-        })
+        let (mut overlays, mut agents) = (Vec::new(), Vec::new());
+        for (flock, node) in flock.iter().flat_map(|flock| ["n1", "n2"].map(|node| (flock, node))) {
+            let (agent, overlay) = (flock.agent_of(node)?.parse()?, flock.overlay_of(node).ok());
+            agents.extend(overlay.is_some().then_some(agent));
+            overlays.push(overlay.map_or(Ok(agent), |pid| pid.parse())?);
+        }
+        let _servers = servers.collect::<Result<_>>()?;
+        Ok(Self { _servers, overlays, agents, busy, quiet, _namespaces: namespaces, flock })
     }
 
+    pub(super) fn flock(&self) -> Result<&Flock> {
+        self.flock.as_ref().context("the kernel's lab has no flock")
+    }
+
+    /// The CPU time of the agents and their overlays.
     pub(super) fn agents_cpu_s(&self) -> f64 {
-        self.agents.iter().copied().map(cpu_ns).sum::<u64>() as f64 / 1e9
+        self.agents.iter().chain(&self.overlays).copied().map(cpu_ns).sum::<u64>() as f64 / 1e9
     }
 
-    pub(super) fn flock(built: &Path, subnet: u8) -> Result<Self> {
-        let flock = Flock::start_on_subnet(built, 2, subnet)?;
+    pub(super) fn flock_of(built: &Path, subnet: u8) -> Result<Self> {
+        Self::with(built, subnet, &LabOptions { workers: None, mtu: None })
+    }
+
+    pub(super) fn with(built: &Path, subnet: u8, options: &LabOptions) -> Result<Self> {
+        let workers = options.workers.map(|count| ("QUELEA_OVERLAY_WORKERS", count.to_string()));
+        let flock = Flock::start_with(built, (2, subnet), workers)?;
+        if let Some(mtu) = options.mtu {
+            for node in ["n1", "n2"] {
+                flock.sh_in("link", &format!("ip link set {node} mtu {mtu}"))?;
+                flock.sh_in(node, &format!("ip link set eth0 mtu {mtu}"))?;
+            }
+            flock.quelea(&["node", "set", "all", &format!("pod_mtu={}", mtu - 100)])?;
+        }
         flock.import_hello()?;
         flock.sh_in("link", DISCARD_FORGED)?;
         let node = Ipv4Addr::new(10, 77, subnet, 1);
@@ -156,16 +181,10 @@ fn pod(flock: &Flock, app: &str, rack: u8, first_port: Option<u16>) -> Result<(S
     );
     std::fs::write(flock.path("app.toml"), spec)?;
     flock.quelea(&["run", &flock.path("app.toml")])?;
-    let has_mark = |pid: &String| {
-        let environment = std::fs::read_to_string(format!("/proc/{pid}/environ"));
-        environment.is_ok_and(|all| all.split('\0').any(|it| it == format!("MARK={mark}")))
-    };
-    let mut pids =
-        std::fs::read_dir("/proc")?.flatten().filter_map(|it| it.file_name().into_string().ok());
     let apps: Value = flock.json(&["app", "ls"])?;
     let found = apps.as_array().into_iter().flatten().find(|it| it["app"] == app);
     let address = found.and_then(|it| it["address"].as_str()).context("an app has no address")?;
-    Ok((pids.find(has_mark).context("a pod has no process")?, address.parse()?))
+    Ok((testkit::process_with(&format!("MARK={mark}"))?, address.parse()?))
 }
 
 fn bridge(address: &str) -> String {

@@ -13,7 +13,7 @@ use testkit::link::in_netns;
 use super::super::idle::{cpu_ns, field_kb};
 use super::super::{Better, Figure, Options, Report, release};
 use super::lab::{Lab, PATHS, Route};
-use super::traffic;
+use super::{overlay, traffic};
 use crate::run;
 
 const SAMPLE_TIME: Duration = Duration::from_millis(700);
@@ -36,12 +36,27 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Result<()> {
         // Nothing that this thread starts has a link to the host.
         unshare(CloneFlags::CLONE_NEWNET)?;
         run::check(std::process::Command::new("ip").args(["link", "set", "lo", "up"]))?;
-        let labs = [Lab::flock(&built, 0)?, Lab::flock(&previous, 1)?, Lab::kernel()?];
+        let rounds = if options.quick { 3 } else { 15 };
+        if report.wants("workers_") {
+            overlay::workers(&built, rounds.min(7), report)?;
+        }
+        if report.wants("jumbo_") {
+            overlay::jumbo(&built, rounds, report)?;
+        }
+        if report.wants("memory_") {
+            overlay::memory(&built, &previous, report)?;
+        }
+        if report.wants("outage_") {
+            overlay::outages(&built, report)?;
+        }
+        if !super::NAMES[13..18].iter().any(|name| report.wants(name)) {
+            return Ok(());
+        }
+        let labs = [Lab::flock_of(&built, 0)?, Lab::flock_of(&previous, 1)?, Lab::kernel()?];
         for route in labs.iter().flat_map(|lab| lab.busy[..3].iter().chain(&lab.quiet[..3])) {
             let answers = |_| traffic::connections(route, 4).inspect_err(|_| sleep(MARGIN)).is_ok();
             ensure!((0..25).any(answers), "{} does not answer", route.to);
         }
-        let rounds = if options.quick { 3 } else { 15 };
         if report.wants("cost_") {
             costs(&labs, rounds, report)?;
         }
@@ -53,11 +68,11 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Result<()> {
         }
         drop(labs);
         if report.wants("handshakes_") {
-            handshakes(&Lab::flock(&built, 2)?, report)?;
+            handshakes(&Lab::flock_of(&built, 2)?, report)?;
         }
         if report.wants("table_") {
-            open_connections(&Lab::flock(&built, 3)?, report)?;
-            new_flows(&Lab::flock(&built, 4)?, report)?;
+            open_connections(&Lab::flock_of(&built, 3)?, report)?;
+            new_flows(&Lab::flock_of(&built, 4)?, report)?;
         }
         Ok(())
     };
@@ -65,7 +80,7 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Result<()> {
         .map_err(|_| anyhow!("a thread panicked"))?
 }
 
-fn lower(metric: impl Into<String>, value: Option<f64>, unit: &str) -> Figure {
+pub(super) fn lower(metric: impl Into<String>, value: Option<f64>, unit: &str) -> Figure {
     Figure::new("net", metric, value, unit, Better::Lower)
 }
 
@@ -74,14 +89,14 @@ fn compared(metric: String, [this, release, kernel]: [Option<f64>; 3], unit: &st
     lower(metric, this, unit).peer(&previous::COMMIT[..7], release).peer("kernel", kernel)
 }
 
-fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
+pub(super) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut values = Vec::from_iter(values);
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()
 }
 
 /// The CPU seconds for each unit that `load` counts: of the agents, and with client and server.
-fn cpu_s(lab: &Lab, load: impl FnOnce() -> Result<u64>) -> Result<[f64; 2]> {
+pub(super) fn cpu_s(lab: &Lab, load: impl FnOnce() -> Result<u64>) -> Result<[f64; 2]> {
     let read = || (lab.agents_cpu_s(), cpu_ns(std::process::id()) as f64 / 1e9);
     let (before, count, after) = (read(), load()? as f64, read());
     let agents = after.0 - before.0;
@@ -119,8 +134,9 @@ fn costs(labs: &[Lab; 3], rounds: usize, report: &mut Report) -> Result<()> {
             report.add(compared(format!("cost_{path}_{name}"), each, unit))?;
             let ratio = |part: usize| median(samples.iter().map(|it| it[0][part] / it[1][part]));
             let figure = lower(format!("cost_{path}_{name}_vs_release"), ratio(1), "ratio");
-            let figure = figure.peer("agents_alone", ratio(0));
             report.add(if name == CONTENDED { figure } else { figure.goal(1.05) })?;
+            let figure = lower(format!("cost_{path}_{name}_overlay_vs_release"), ratio(0), "ratio");
+            report.add(if name == CONTENDED { figure } else { figure.goal(1.0) })?;
         }
     }
     Ok(())
@@ -199,11 +215,11 @@ fn handshakes(lab: &Lab, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Connections from one pod to a service address that are open at once, and the agent's memory for
+/// Connections from one pod to a service address that are open at once, and the overlay's memory for
 /// them, with the table's file.
 fn open_connections(lab: &Lab, report: &mut Report) -> Result<()> {
     let memory_bytes = || {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", lab.agents[0]))?;
+        let status = std::fs::read_to_string(format!("/proc/{}/status", lab.overlays[0]))?;
         anyhow::Ok(
             (field_kb(&status, "RssAnon:")
                 + field_kb(&status, "RssShmem:")

@@ -4,8 +4,8 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd as _;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -132,8 +132,13 @@ fn repeat(time: Duration, mut step: impl FnMut() -> io::Result<u64>) -> io::Resu
 
 /// Sends on `count` connections, and returns the bytes once they have arrived.
 pub(super) fn upload(route: &Route, count: usize, time: Duration) -> Result<u64> {
+    // All connect first, because a handshake is slow among a thousand streams.
+    let connect_all = || (0..count).map(|_| connect(route, UPLOAD)).collect::<io::Result<Vec<_>>>();
+    let (streams, block) =
+        (Mutex::new(in_netns(&route.client, connect_all)??), vec![0; BLOCK_BYTES]);
     clients(route, count, || {
-        let (mut stream, block) = (connect(route, UPLOAD)?, vec![0; BLOCK_BYTES]);
+        let stream = streams.lock().ok().and_then(|mut all| all.pop());
+        let mut stream = stream.ok_or(io::ErrorKind::NotFound)?;
         let bytes = repeat(time, || Ok(stream.write(&block)? as u64))?;
         stream.shutdown(std::net::Shutdown::Write)?;
         stream.read(&mut [0]).map(|_| bytes)
