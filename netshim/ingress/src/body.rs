@@ -28,15 +28,19 @@ fn data_bytes<E>(frame: Option<&Result<Frame<Bytes>, E>>) -> u64 {
 }
 
 /// A request body, empty by default. Its error is the page to send to the client.
+///
+/// Most requests have none. The box keeps those small, which hyper copies several times.
 #[derive(Default)]
-pub(crate) struct Upload {
-    body: Option<Incoming>,
+pub(crate) struct Upload(Option<Box<Transfer>>);
+
+struct Transfer {
+    body: Incoming,
     remaining_bytes: u64,
     /// The longest allowed pause in the body.
     client_timeout: Option<Duration>,
     timer: Option<Pin<Box<Sleep>>>,
     meter: Meter,
-    pub(crate) drops_trailers: bool,
+    drops_trailers: bool,
     /// Set until the replica wants the body.
     gate: Option<(mpsc::Receiver<()>, Arc<AtomicBool>)>,
 }
@@ -66,16 +70,24 @@ impl Upload {
         bytes_max: u64,
         client_timeout: Option<Duration>,
         meter: Meter,
+        drops_trailers: bool,
     ) -> Self {
-        let (body, remaining_bytes) = (Some(body), bytes_max);
-        Self { body, remaining_bytes, client_timeout, meter, ..Self::default() }
+        if body.is_end_stream() {
+            return Self(None);
+        }
+        let (remaining_bytes, timer, gate) = (bytes_max, None, None);
+        let transfer =
+            Transfer { body, remaining_bytes, client_timeout, timer, meter, drops_trailers, gate };
+        Self(Some(Box::new(transfer)))
     }
 
     /// Passes a client's `Expect: 100-continue` on to the replica.
     pub(crate) fn await_continue(request: &mut Request<Self>) -> Gate {
         let ((opener, opened), is_settled) = (mpsc::channel(1), Arc::<AtomicBool>::default());
         request.headers_mut().insert(EXPECT, const { HeaderValue::from_static("100-continue") });
-        request.body_mut().gate = Some((opened, is_settled.clone()));
+        if let Some(transfer) = &mut request.body_mut().0 {
+            transfer.gate = Some((opened, is_settled.clone()));
+        }
         let weak = opener.downgrade();
         hyper::ext::on_informational(request, move |response| {
             if let Some(opener) = weak.upgrade().filter(|_| response.status() == 100) {
@@ -84,7 +96,9 @@ impl Upload {
         });
         Gate { opener, is_settled }
     }
+}
 
+impl Transfer {
     fn poll_gate(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Page>> {
         let Some((opened, is_settled)) = &mut self.gate else { return Poll::Ready(Ok(())) };
         match opened.poll_recv(cx) {
@@ -109,10 +123,9 @@ impl Body for Upload {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Page>>> {
-        let this = &mut *self;
+        let Some(this) = &mut self.0 else { return Poll::Ready(None) };
         ready!(this.poll_gate(cx))?;
-        let Some(body) = &mut this.body else { return Poll::Ready(None) };
-        if let Poll::Ready(mut frame) = Pin::new(body).poll_frame(cx) {
+        if let Poll::Ready(mut frame) = Pin::new(&mut this.body).poll_frame(cx) {
             // Some servers merge trailers into the headers.
             if let Some(Ok(frame)) = &mut frame
                 && let Some(trailers) = frame.trailers_mut()
@@ -133,11 +146,11 @@ impl Body for Upload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(Body::is_end_stream)
+        self.0.as_ref().is_none_or(|it| it.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+        self.0.as_ref().map_or_else(|| SizeHint::with_exact(0), |it| it.body.size_hint())
     }
 }
 

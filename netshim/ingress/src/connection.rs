@@ -1,15 +1,16 @@
 //! One client connection: PROXY header, TLS handshake, HTTP, and the timeouts of each.
 
 use std::net::IpAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
+use hyper::header::HeaderValue;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -17,11 +18,14 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 
 use crate::admission::Permit;
+use crate::batch::Batched;
+use crate::head_timer::HeadTimer;
 use crate::server::ProcessState;
 use crate::streams::Stream;
+use crate::task::Task;
 use crate::tls::{ACME_TLS, Identity};
 use crate::upstream::Pool;
-use crate::{options, proxy_protocol, request};
+use crate::{headers, options, proxy_protocol, request};
 
 /// For PROXY header and TLS handshake together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,8 +41,6 @@ const HTTP2_PREFACE: [u8; 4] = *b"PRI ";
 /// The pause while only a part of that has arrived.
 const PREFACE_PAUSE: Duration = Duration::from_millis(20);
 
-type Io = TokioIo<Stream>;
-
 /// The context of one listener on one thread.
 #[derive(Clone)]
 pub(crate) struct Server {
@@ -52,6 +54,8 @@ pub(crate) struct Server {
 /// The context of one connection's requests.
 pub(crate) struct Client {
     pub(crate) ip: IpAddr,
+    /// `ip` as text, so that it is not formatted for each request.
+    ip_header: Option<HeaderValue>,
     pub(crate) server: Server,
     /// The name in the TLS handshake.
     pub(crate) sni: Option<String>,
@@ -78,6 +82,11 @@ impl Client {
     pub(crate) fn busy(self: &Arc<Self>) -> BusyGuard {
         self.waiting.fetch_add(1, Relaxed);
         BusyGuard(self.clone())
+    }
+
+    /// The address of a request's origin, which behind a proxy is not the connection's.
+    pub(crate) fn ip_header(&self, origin: IpAddr) -> Option<HeaderValue> {
+        if origin == self.ip { self.ip_header.clone() } else { headers::of_address(origin) }
     }
 
     pub(crate) fn mark_progress(&self) {
@@ -112,11 +121,16 @@ pub(crate) async fn serve(stream: TcpStream, peer: IpAddr, server: Server, permi
     let Some(Some((io, client, http2))) = eviction.guard(handshake).await else {
         return;
     };
-    let serving: Pin<Box<dyn Future<Output = ()> + Send>> = match http2 {
+    eviction.guard(serve_http(io, client, http2, client_timeout)).await;
+}
+
+/// What is behind this box is compiled with this crate, for speed.
+#[inline(never)]
+fn serve_http(io: Stream, client: Arc<Client>, http2: bool, client_timeout: Duration) -> Task {
+    match http2 {
         true => Box::pin(serve_http2(io, client, client_timeout)),
         false => Box::pin(serve_http1(io, client, client_timeout)),
-    };
-    eviction.guard(serving).await;
+    }
 }
 
 /// Also returns whether the client speaks HTTP/2.
@@ -125,7 +139,7 @@ async fn handshake(
     peer: IpAddr,
     server: Server,
     permit: Permit,
-) -> Option<(Io, Arc<Client>, bool)> {
+) -> Option<(Stream, Arc<Client>, bool)> {
     let snapshot = server.shared.snapshot();
     let client_timeout = snapshot.client_timeout;
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT.min(client_timeout);
@@ -136,12 +150,14 @@ async fn handshake(
     let (ip, (sni, identity, is_uploading, waiting, progress)) =
         (ip.to_canonical(), Default::default());
     let permit = permit.of_client(ip)?;
-    let mut client = Client { ip, server, sni, identity, is_uploading, waiting, progress, permit };
+    let ip_header = headers::of_address(ip);
+    let mut client =
+        Client { ip, ip_header, server, sni, identity, is_uploading, waiting, progress, permit };
     let is_uploading = client.is_uploading.clone();
     if !client.server.https {
         drop(snapshot);
         let http2 = timeout(client_timeout, has_http2_preface(&stream)).await.ok()??;
-        return Some((Io::new(Stream::to_client(stream, is_uploading)), Arc::new(client), http2));
+        return Some((Stream::to_client(stream, is_uploading), Arc::new(client), http2));
     }
     let hello =
         LazyConfigAcceptor::new(rustls::server::Acceptor::default(), Stream::below_tls(stream));
@@ -156,7 +172,7 @@ async fn handshake(
     client.identity = chain.and_then(|(verifier, chain)| verifier.identify(chain)).map(Box::new);
     client.sni = session.server_name().map(str::to_owned);
     let http2 = session.alpn_protocol() == Some(b"h2");
-    Some((Io::new(Stream::to_client(stream, is_uploading)), Arc::new(client), http2))
+    Some((Stream::to_tls_client(stream, is_uploading), Arc::new(client), http2))
 }
 
 /// `None` if the client has gone.
@@ -171,30 +187,34 @@ async fn has_http2_preface(stream: &TcpStream) -> Option<bool> {
     }
 }
 
-async fn serve_http1(io: Io, client: Arc<Client>, client_timeout: Duration) {
+async fn serve_http1(io: Stream, client: Arc<Client>, client_timeout: Duration) {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(client_timeout).max_buf_size(HEAD_BYTES_MAX);
-    let service = service_fn(move |request| Box::pin(request::serve(client.clone(), request)));
+    http.timer(HeadTimer::new(client_timeout))
+        .header_read_timeout(client_timeout)
+        .max_buf_size(HEAD_BYTES_MAX);
+    let service = service_fn(move |request| request::serve(client.clone(), request));
     // Client disconnects are routine and not logged.
-    let _ = http.serve_connection(io, service).with_upgrades().await;
+    let _ = http.serve_connection(TokioIo::new(io), service).with_upgrades().await;
 }
 
-async fn serve_http2(io: Io, client: Arc<Client>, client_timeout: Duration) {
+async fn serve_http2(io: Stream, client: Arc<Client>, client_timeout: Duration) {
     let mut http = http2::Builder::new(TokioExecutor::new());
     http.max_concurrent_streams(STREAMS_MAX)
         .max_send_buf_size(STREAM_BUFFER_BYTES)
         .max_header_list_size(HEAD_BYTES_MAX as u32);
     let (mut retiring, own) = (client.server.retiring.clone(), client.clone());
-    let service = service_fn(move |request| Box::pin(request::serve(own.clone(), request)));
+    let service = service_fn(move |request| request::serve(own.clone(), request));
+    let batched = Batched::new(io);
+    let io = TokioIo::new(Stream::batched(batched.clone()));
     let mut connection = pin!(http.serve_connection(io, service));
     tokio::select! {
-        _ = connection.as_mut() => return,
+        () = batched.drive(connection.as_mut()) => return,
         _ = retiring.changed() => {}
         () = client.idle(client_timeout) => {}
     }
     connection.as_mut().graceful_shutdown();
     tokio::select! {
-        _ = connection => {}
+        () = batched.drive(connection) => {}
         () = client.idle(client_timeout) => {}
     }
 }

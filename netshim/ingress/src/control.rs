@@ -37,6 +37,7 @@ impl Control {
     ///
     /// # Errors
     /// No process is listening, or it does not reply.
+    #[inline]
     pub fn connect(path: &Path) -> io::Result<Self> {
         let socket = UnixStream::connect(path)?;
         socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
@@ -52,6 +53,7 @@ impl Control {
         self.socket.as_fd()
     }
 
+    #[inline]
     fn request(&mut self, command: &Command, fds: &[BorrowedFd<'_>]) -> io::Result<Vec<OwnedFd>> {
         wire::send(&self.socket, command, fds)?;
         let reply = wire::receive::<Reply>(&self.socket)?;
@@ -64,6 +66,7 @@ impl Control {
     ///
     /// # Errors
     /// The process has exited.
+    #[inline]
     pub fn refresh(&mut self) -> io::Result<()> {
         self.request(&Command::default(), &[]).map(drop)
     }
@@ -72,6 +75,7 @@ impl Control {
     ///
     /// # Errors
     /// The process has exited.
+    #[inline]
     pub fn take_log(&mut self) -> io::Result<Vec<String>> {
         self.request(&Command { log: true, ..Command::default() }, &[])?;
         Ok(std::mem::take(&mut self.last.log))
@@ -81,6 +85,7 @@ impl Control {
     ///
     /// # Errors
     /// The process has exited.
+    #[inline]
     pub fn serve(&mut self, setup: Setup) -> io::Result<()> {
         self.request(&Command { serve: Some(setup), ..Command::default() }, &[]).map(drop)
     }
@@ -89,6 +94,7 @@ impl Control {
     ///
     /// # Errors
     /// The process has exited.
+    #[inline]
     pub fn count(&mut self, file: BorrowedFd<'_>) -> io::Result<()> {
         self.request(&Command { counters: true, ..Command::default() }, &[file]).map(drop)
     }
@@ -97,6 +103,7 @@ impl Control {
     ///
     /// # Errors
     /// The process has exited.
+    #[inline]
     pub fn listen(&mut self, sockets: &[((u16, bool), OwnedFd)]) -> io::Result<()> {
         let listen = sockets.iter().map(|(at, _)| *at).collect();
         let fds: Vec<BorrowedFd<'_>> = sockets.iter().map(|(_, fd)| fd.as_fd()).collect();
@@ -108,6 +115,7 @@ impl Control {
     ///
     /// # Errors
     /// The process has exited.
+    #[inline]
     pub fn retire(mut self) -> io::Result<Vec<((u16, bool), OwnedFd)>> {
         let fds = self.request(&Command { retire: true, ..Command::default() }, &[])?;
         Ok(self.last.listening.iter().copied().zip(fds).collect())

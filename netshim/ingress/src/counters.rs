@@ -14,6 +14,7 @@ use limits::Reading;
 
 use crate::gauges::{Gauge, LIMITS};
 use crate::sys::Mapping;
+use crate::task;
 
 /// Further apps are served but not counted.
 const SLOTS_MAX: usize = 4096;
@@ -96,34 +97,33 @@ impl Counters {
 }
 
 /// A request's handle on the counters of its app.
-#[derive(Clone, Default)]
-pub(crate) struct Meter(pub(crate) Option<(Arc<Counters>, usize)>);
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Meter(pub(crate) Option<&'static Slot>);
 
 impl Meter {
-    fn add(&self, amount: u64, counter: impl FnOnce(&Slot) -> Option<&AtomicU64>) {
-        let slot = self.0.as_ref().and_then(|(counters, index)| counters.slot(*index));
-        if let Some(counter) = slot.and_then(counter) {
+    fn add(self, amount: u64, counter: impl FnOnce(&Slot) -> Option<&AtomicU64>) {
+        if let Some(counter) = self.0.and_then(counter) {
             counter.fetch_add(amount, Relaxed);
         }
     }
 
-    pub(crate) fn received(&self, bytes: u64) {
+    pub(crate) fn received(self, bytes: u64) {
         self.add(bytes, |slot| Some(&slot.received_bytes));
     }
 
-    pub(crate) fn sent(&self, bytes: u64) {
+    pub(crate) fn sent(self, bytes: u64) {
         self.add(bytes, |slot| Some(&slot.sent_bytes));
     }
 
-    pub(crate) fn waiting(&self) {
+    pub(crate) fn waiting(self) {
         self.add(1, |slot| Some(&slot.waits));
     }
 
     /// Counts the app as in use until the result is dropped.
-    pub(crate) fn keep_active(&self) -> Arc<()> {
-        let (meter, guard) = (self.clone(), Arc::new(()));
+    pub(crate) fn keep_active(self) -> Arc<()> {
+        let (meter, guard) = (self, Arc::new(()));
         let weak = Arc::downgrade(&guard);
-        tokio::spawn(async move {
+        task::spawn(async move {
             while weak.strong_count() > 0 {
                 meter.add(1, |slot| Some(&slot.open_s));
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -132,7 +132,7 @@ impl Meter {
         guard
     }
 
-    pub(crate) fn response(&self, status: u16, latency: Duration) {
+    pub(crate) fn response(self, status: u16, latency: Duration) {
         let latency_us = latency.as_micros() as u64;
         let bucket = LATENCY_BOUNDS_MS.partition_point(|bound| bound * 1000 < latency_us);
         self.add(1, |slot| slot.responses.get(usize::from(status / 100).clamp(1, 5) - 1));

@@ -9,54 +9,49 @@ use std::borrow::Cow;
 use std::net::{IpAddr, Ipv6Addr};
 
 use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
-use hyper::{HeaderMap, Request, Version};
+use hyper::{HeaderMap, Version};
 
 /// Headers that describe the client. A client's own values are untrusted.
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) const CLIENT_CERT: HeaderName = HeaderName::from_static("client-cert");
 
 /// A request's host name, in lower case and without the port. `None` if it has none, or several,
 /// since servers disagree on which one counts.
-pub(crate) fn host<B>(request: &Request<B>) -> Option<String> {
-    let mut named = request.headers().get_all(header::HOST).iter();
+pub(crate) fn host(request: &Parts) -> Option<String> {
+    let mut named = request.headers.get_all(header::HOST).iter();
     let (first, second) = (named.next(), named.next());
-    let of_header = |value: &HeaderValue| Authority::try_from(value.as_bytes()).ok();
-    let authority = match (request.uri().authority(), first, second) {
+    let authority = match (request.uri.authority().map(Authority::as_str), first, second) {
         (_, _, Some(_)) | (None, None, None) => return None,
         // HTTP/2 uses `:authority`. A `Host` header, as in a translated request, must agree.
-        (Some(authority), Some(value), None) if !same(authority, &of_header(value)?) => {
+        (Some(one), Some(other), None) if !one.as_bytes().eq_ignore_ascii_case(other.as_ref()) => {
             return None;
         }
-        (Some(authority), ..) => authority.clone(),
-        (None, Some(value), None) => of_header(value)?,
+        (Some(authority), ..) => authority,
+        (None, Some(value), None) => std::str::from_utf8(value.as_bytes()).ok()?,
     };
     // Apps split `a.com:1,b.com` or `x,b.com` in ways of their own, and may find another host.
-    let host = authority.host();
-    let port = authority.as_str().strip_prefix(host)?;
-    let port = if port.is_empty() { port } else { port.strip_prefix(':')? };
-    let host = host.strip_suffix('.').unwrap_or(host);
-    let is_label = |label: &str| {
-        !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    let without_digits = authority.trim_end_matches(|c: char| c.is_ascii_digit());
+    let host = without_digits.strip_suffix(':').unwrap_or(authority);
+    let name = host.strip_suffix('.').unwrap_or(host);
+    let is_label = |label: &[u8]| {
+        !label.is_empty() && label.iter().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(b))
     };
-    let is_ipv6 =
-        || host.starts_with('[') && host.trim_matches(['[', ']']).parse::<Ipv6Addr>().is_ok();
-    (port.bytes().all(|b| b.is_ascii_digit()) && (host.split('.').all(is_label) || is_ipv6()))
-        .then(|| host.to_ascii_lowercase())
-}
-
-fn same(one: &Authority, other: &Authority) -> bool {
-    one.as_str().eq_ignore_ascii_case(other.as_str())
+    let ipv6 = || host.strip_prefix('[')?.strip_suffix(']')?.parse::<Ipv6Addr>().ok();
+    (name.as_bytes().split(|b| *b == b'.').all(is_label) || ipv6().is_some())
+        .then(|| name.to_ascii_lowercase())
 }
 
 /// The protocol that an HTTP/1.1 client wants to upgrade to, such as WebSocket.
 pub(crate) fn upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
-    let asked =
-        tokens(headers, &header::CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
-    let to = headers.get(header::UPGRADE).filter(|_| asked && version == Version::HTTP_11)?;
+    let is_asked =
+        || tokens(headers, &header::CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
+    let to = headers.get(header::UPGRADE).filter(|_| version == Version::HTTP_11 && is_asked())?;
     // A tunnel that carries HTTP would take requests past the routes.
     let carries_http = |protocol: &str| {
         let name = protocol.trim().split(['/', '-', ' ', ';']).next().unwrap_or_default();
@@ -118,8 +113,8 @@ pub(crate) fn prepend_cookies(headers: &mut HeaderMap, mut cookies: Vec<HeaderVa
 }
 
 /// Whether the client waits for `100 Continue` before it sends the body.
-pub(crate) fn expects<B>(request: &Request<B>) -> bool {
-    let expect = request.headers().get(header::EXPECT);
+pub(crate) fn expects(headers: &HeaderMap) -> bool {
+    let expect = headers.get(header::EXPECT);
     expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
 }
 
@@ -140,17 +135,21 @@ pub(crate) fn tokens<'a>(
     values.flat_map(|value| value.split(',')).map(str::trim)
 }
 
-/// Removes the hop-by-hop headers, including those named in `Connection`.
-pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
+/// Removes the hop-by-hop headers and returns their names. Those named in `Connection` go too.
+pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Vec<HeaderName> {
+    // One pass costs less than a lookup for each name.
+    let always: Vec<_> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
+    if always.is_empty() {
+        return always;
+    }
     let named: Vec<HeaderName> =
         tokens(headers, &header::CONNECTION).filter_map(|token| token.parse().ok()).collect();
     // A client must not be able to strip headers that identify or frame the request.
     let kept = [header::HOST, header::CONTENT_LENGTH, header::AUTHORIZATION, header::COOKIE];
-    // One pass costs less than a lookup for each name.
-    let always: Vec<_> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
     for name in named.iter().filter(|name| !kept.contains(name)).chain(&always) {
         headers.remove(name);
     }
+    always
 }
 
 /// RFC 9110, section 7.6.1. `Expect` is added again for replicas that speak HTTP/1.1.
@@ -183,19 +182,26 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap) {
 /// Sets the `X-Forwarded-*` headers and `X-Real-IP`, removing any that the client sent.
 pub(crate) fn set_forwarded(
     headers: &mut HeaderMap,
-    client: IpAddr,
-    host: &HeaderValue,
+    client: Option<HeaderValue>,
+    host: HeaderValue,
     https: bool,
 ) {
     strip_reserved(headers);
-    // An address is visible ASCII.
-    if let Ok(client) = HeaderValue::from_str(&client.to_canonical().to_string()) {
-        headers.insert(HeaderName::from_static("x-real-ip"), client.clone());
+    if let Some(client) = client {
+        headers.insert(REAL_IP, client.clone());
         headers.insert(FORWARDED_FOR, client);
     }
-    headers.insert(FORWARDED_HOST, host.clone());
-    let proto = if https { "https" } else { "http" };
-    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(proto));
+    headers.insert(FORWARDED_HOST, host);
+    let proto = match https {
+        true => const { HeaderValue::from_static("https") },
+        false => const { HeaderValue::from_static("http") },
+    };
+    headers.insert(FORWARDED_PROTO, proto);
+}
+
+/// An address is visible ASCII, so this is never `None`.
+pub(crate) fn of_address(ip: IpAddr) -> Option<HeaderValue> {
+    HeaderValue::from_str(&ip.to_canonical().to_string()).ok()
 }
 
 /// Copies header values out of the buffer that they were parsed from.
@@ -223,6 +229,8 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use hyper::Request;
+
     use super::*;
 
     fn request(uri: &str, headers: &[(&str, &str)]) -> Request<()> {
@@ -252,8 +260,19 @@ mod tests {
             ("/", &[("host", ".a.com")], None),
             ("/", &[("host", "a.com..")], None),
             ("/", &[("host", "[::1]:80")], Some("[::1]")),
+            ("/", &[("host", "[::1]")], Some("[::1]")),
+            ("/", &[("host", "192.0.2.1")], Some("192.0.2.1")),
+            ("/", &[("host", "a.com.:")], Some("a.com")),
+            ("/", &[("host", "")], None),
+            ("/", &[("host", ":80")], None),
+            ("/", &[("host", "::1")], None),
+            ("/", &[("host", "[::1].")], None),
+            ("/", &[("host", "[[::1]]")], None),
+            ("/", &[("host", "a.com:1:2")], None),
+            ("/", &[("host", "a.com:x")], None),
+            ("http://user@a.com/", &[], None),
         ] {
-            let found = super::host(&request(uri, headers));
+            let found = super::host(&request(uri, headers).into_parts().0);
             assert_eq!(found.as_deref(), host, "{uri} {headers:?}");
         }
     }
@@ -288,7 +307,7 @@ mod tests {
         assert_eq!(upgrade(Version::HTTP_2, &headers), None);
         strip_hop_by_hop(&mut headers);
         let host = HeaderValue::from_static("a.com");
-        set_forwarded(&mut headers, "::ffff:192.0.2.1".parse().unwrap(), &host, false);
+        set_forwarded(&mut headers, of_address("::ffff:192.0.2.1".parse().unwrap()), host, false);
         let mut left: Vec<String> = headers
             .iter()
             .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))

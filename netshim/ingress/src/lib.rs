@@ -16,8 +16,13 @@
 //!
 //! An app's service address leads to its ready replicas. `netshim::service` picks one per
 //! connection.
+//!
+//! The release profile optimises this crate for speed. What no request passes through, such as the
+//! control socket's JSON and the handshake, is reached only through `#[inline]` and `async`
+//! functions. Those are compiled with the calling crate, for size.
 
 mod admission;
+mod batch;
 mod body;
 mod compress;
 mod connection;
@@ -27,11 +32,13 @@ mod debug_log;
 mod gates;
 mod gauges;
 mod guards;
+mod head_timer;
 mod headers;
 pub mod options;
 mod pages;
 mod path;
 mod proxy_protocol;
+mod read_waker;
 mod request;
 mod rewrite;
 pub mod routes;
@@ -39,6 +46,7 @@ pub mod server;
 mod sticky;
 mod streams;
 mod sys;
+mod task;
 mod tls;
 mod upstream;
 pub mod wire;

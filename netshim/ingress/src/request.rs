@@ -1,7 +1,7 @@
 //! One request: route, resources, forwarding.
 
 use std::convert::Infallible;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
@@ -26,7 +26,7 @@ use crate::pages::{self, Page};
 use crate::routes::Route;
 use crate::server::Snapshot;
 use crate::upstream::Target;
-use crate::{debug_log, headers, rewrite, sticky};
+use crate::{debug_log, headers, rewrite, sticky, task};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
@@ -44,23 +44,31 @@ struct Exchange<'a> {
     auth_cookies: Vec<HeaderValue>,
 }
 
-pub(crate) async fn serve(
+/// The head is passed on by reference: each `async fn` that owned it would keep its own copy.
+pub(crate) fn serve(
     client: Arc<Client>,
     request: Request<Incoming>,
-) -> Result<Reply, Infallible> {
-    let (start, version, _busy) = (Instant::now(), request.version(), client.busy());
-    let has_body = version <= Version::HTTP_11 && !request.body().is_end_stream();
+) -> Pin<Box<impl Future<Output = Result<Reply, Infallible>>>> {
+    let (mut head, body) = request.into_parts();
+    Box::pin(async move { Ok(reply(&client, &mut head, body).await) })
+}
+
+async fn reply(client: &Arc<Client>, head: &mut Parts, body: Incoming) -> Reply {
+    let (start, version, _busy) = (Instant::now(), head.version, client.busy());
+    let has_body = version <= Version::HTTP_11 && !body.is_end_stream();
     client.is_uploading.store(has_body, Relaxed);
     let snapshot = client.server.shared.snapshot();
     let mut exchange = Exchange {
-        client: &client,
+        client,
         snapshot: &snapshot,
         route: None,
         meter: Meter::default(),
         auth_cookies: Vec::new(),
-        is_body_withheld: has_body && version == Version::HTTP_11 && headers::expects(&request),
+        is_body_withheld: has_body
+            && version == Version::HTTP_11
+            && headers::expects(&head.headers),
     };
-    let reply = exchange.answer(request).await;
+    let reply = exchange.answer(head, body).await;
     let page = reply.as_ref().err().copied();
     let mut reply = reply.unwrap_or_else(|page| page.response().map(Either::Left));
     headers::prepend_cookies(reply.headers_mut(), exchange.auth_cookies);
@@ -85,54 +93,56 @@ pub(crate) async fn serve(
     if !stays_open && (exchange.is_body_withheld || client.server.retiring.has_changed().is_err()) {
         reply.headers_mut().insert(header::CONNECTION, const { HeaderValue::from_static("close") });
     }
-    Ok(reply)
+    reply
 }
 
 impl Exchange<'_> {
-    async fn answer(&mut self, mut request: Request<Incoming>) -> Result<Reply, Page> {
+    async fn answer(&mut self, head: &mut Parts, body: Incoming) -> Result<Reply, Page> {
         let (client, snapshot) = (self.client, self.snapshot);
-        let host = headers::host(&request).ok_or(Page::Malformed)?;
+        let host = headers::host(head).ok_or(Page::Malformed)?;
         // A target that is only an authority has no path.
-        if request.method() == Method::CONNECT || request.uri().path().is_empty() {
+        if head.method == Method::CONNECT || head.uri.path().is_empty() {
             return Err(Page::Malformed);
         }
-        if headers::has_unknown_coding(request.headers()) {
+        if headers::has_unknown_coding(&head.headers) {
             return Err(Page::UnknownCoding);
         }
-        let path = request.uri().path();
+        let path = head.uri.path();
         if let Some(token) = path.strip_prefix(CHALLENGE_PATH)
             && snapshot.routes.uses_acme(&host)
         {
             return Ok(pages::challenge(token, &snapshot.thumbprint).map(Either::Left));
         }
-        let (route, normalized) = snapshot.routes.find(&host, path)?;
+        let routes = snapshot.routes.of_host(&host);
+        let (route, normalized) = routes.find(path)?;
         if let Some(path) = normalized {
-            *request.uri_mut() = rewrite::with_path(request.uri(), path)?;
+            head.uri = rewrite::with_path(&head.uri, path)?;
         }
         self.route = Some(route);
         let open = client.permit.open_request(route.to);
-        self.meter = Meter(client.server.shared.counters.get().cloned().zip(route.slot));
+        self.meter =
+            Meter(route.slot.and_then(|slot| client.server.shared.counters.get()?.slot(slot)));
         let is_trusted = |ip| {
             contains(&snapshot.trusted_proxies, ip) || contains(&route.options.trusted_proxies, ip)
         };
         let origin = Origin { ip: client.ip, https: client.server.https };
-        let origin = origin.behind(request.headers(), is_trusted)?;
+        let origin = origin.behind(&head.headers, is_trusted)?;
         if route.redirect && !origin.https {
-            let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+            let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
             return pages::redirect(308, format!("https://{host}{path}")).map(own);
         }
         let certificate = guards::admit(client, origin, route, &host)?;
         if let Some(users) = &route.options.guards.basic_auth {
             let passwords = &client.server.shared.passwords;
-            Box::pin(passwords.check(users, request.headers(), (route.to, origin.ip))).await?;
+            Box::pin(passwords.check(users, &head.headers, (route.to, origin.ip))).await?;
         }
-        let upgrade = headers::upgrade(request.version(), request.headers());
-        let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
-        let (mut head, body) = request.into_parts();
-        rewrite::describe_client(&mut head, origin, certificate)?;
+        let upgrade = headers::upgrade(head.version, &head.headers);
+        let upgrade = upgrade.map(|protocol| (protocol, head.extensions.remove()));
+        let ip = client.ip_header(origin.ip);
+        rewrite::describe_client(head, ip, origin.https, certificate)?;
         if let Some(auth) = &route.options.guards.forward_auth {
             let (pool, cookies) = (&client.server.pool, &mut self.auth_cookies);
-            match Box::pin(forward_auth::ask(pool, auth, origin, &mut head, cookies)).await? {
+            match Box::pin(forward_auth::ask(pool, auth, origin, head, cookies)).await? {
                 Decision::Pass => {}
                 Decision::Deny(answer) => {
                     let resources = Resources { _request: Some(open), ..Resources::default() };
@@ -144,7 +154,7 @@ impl Exchange<'_> {
         if let Some((to, status)) = &route.options.redirect {
             return pages::redirect(*status, rewrite::location(to, route, &head.uri)).map(own);
         }
-        if snapshot.routes.routes_by_path(&host) || route.options.rewrite.is_some() {
+        if routes.depend_on_path() || route.options.rewrite.is_some() {
             headers::strip_path_overrides(&mut head.headers);
         }
         self.forward((route, origin, host), (head, body), upgrade, open).await
@@ -154,8 +164,8 @@ impl Exchange<'_> {
     async fn forward(
         &mut self,
         (route, origin, host): (&Route, Origin, String),
-        (mut head, body): (Parts, Incoming),
-        upgrade: Option<(HeaderValue, OnUpgrade)>,
+        (head, body): (&mut Parts, Incoming),
+        upgrade: Option<(HeaderValue, Option<OnUpgrade>)>,
         open: OpenRequest,
     ) -> Result<Reply, Page> {
         let (options, pool) = (&route.options, &self.client.server.pool);
@@ -172,24 +182,25 @@ impl Exchange<'_> {
         let wants_gzip = options
             .compress
             .then(|| head.method != Method::HEAD && compress::is_accepted(&head.headers));
-        rewrite::for_replica(&mut head, &body, route, http2)?;
+        rewrite::for_replica(head, &body, route, http2)?;
         let mut resources = Resources { _request: Some(open), ..Resources::default() };
         if route.scales_to_zero {
-            Box::pin(pool.await_replica(&target, http2, &self.meter)).await?;
+            Box::pin(pool.await_replica(&target, http2, self.meter)).await?;
             resources.activity = Some(self.meter.keep_active());
         }
-        let upgraded = upgrade.map(|(protocol, upgraded)| {
+        let upgraded = upgrade.and_then(|(protocol, upgraded)| {
             head.headers.insert(header::CONNECTION, const { HeaderValue::from_static("upgrade") });
             head.headers.insert(header::UPGRADE, protocol);
             upgraded
         });
         // A gRPC stream may be idle indefinitely.
         let client_timeout = (!grpc).then_some(self.snapshot.client_timeout);
-        let mut upload = Upload::new(body, limit, client_timeout, self.meter.clone());
         // Some servers merge trailers into the headers, where they could pose as checked ones.
-        upload.drops_trailers =
+        let drops_trailers =
             options.guards.forward_auth.is_some() || !options.request_headers.is_empty();
-        let mut request = Request::from_parts(head, upload);
+        let upload = Upload::new(body, limit, client_timeout, self.meter, drops_trailers);
+        let mut request =
+            Request::from_parts(std::mem::replace(head, Request::new(()).into_parts().0), upload);
         let mut response = if http2 {
             let (response, stream) = Box::pin(pool.send_http2(target, request)).await?;
             resources.stream = Some(stream);
@@ -206,7 +217,7 @@ impl Exchange<'_> {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let ends = [upgraded.ok_or(Page::BadGateway)?, hyper::upgrade::on(&mut response)];
             self.client.is_uploading.store(false, Relaxed);
-            tokio::spawn(tunnel(ends, (self.client.clone(), resources), self.meter.clone()));
+            task::spawn(tunnel(ends, (self.client.clone(), resources), self.meter));
             return Ok(response.map(|_| Either::Left(Full::default())));
         }
         Ok(self.relay(response, resources, wants_gzip))
@@ -221,13 +232,12 @@ impl Exchange<'_> {
     ) -> Reply {
         let (mut head, body) = response.into_parts();
         // The transfer coding overrides a length (RFC 9112, section 6.3).
-        if head.headers.contains_key(header::TRANSFER_ENCODING) {
+        if headers::strip_hop_by_hop(&mut head.headers).contains(&header::TRANSFER_ENCODING) {
             head.headers.remove(header::CONTENT_LENGTH);
         }
-        headers::strip_hop_by_hop(&mut head.headers);
         head.version = Version::default();
         let gzip = wants_gzip.and_then(|it| Gzip::begin(head.status, &mut head.headers, it));
-        let body = Download::new(body, gzip, self.client.clone(), self.meter.clone(), resources);
+        let body = Download::new(body, gzip, self.client.clone(), self.meter, resources);
         Response::from_parts(head, Either::Right(body))
     }
 }

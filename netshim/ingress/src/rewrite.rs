@@ -6,7 +6,6 @@ use hyper::http::request::Parts;
 use hyper::http::uri::{self, Authority};
 use hyper::{Uri, Version};
 
-use crate::guards::Origin;
 use crate::headers;
 use crate::options::Scheme;
 use crate::pages::Page;
@@ -16,18 +15,20 @@ use crate::routes::Route;
 /// Replaces what the client says about itself and its connection with what is known.
 pub(crate) fn describe_client(
     head: &mut Parts,
-    origin: Origin,
+    ip: Option<HeaderValue>,
+    https: bool,
     certificate: Option<HeaderValue>,
 ) -> Result<(), Page> {
+    let headers = &mut head.headers;
     let authority = match head.uri.authority() {
-        Some(authority) => HeaderValue::from_str(authority.as_str()).ok(),
-        None => head.headers.get(header::HOST).cloned(),
+        Some(authority) => HeaderValue::from_str(authority.as_str()).ok().inspect(|authority| {
+            headers.insert(header::HOST, authority.clone());
+        }),
+        None => headers.get(header::HOST).cloned(),
     };
-    let (authority, headers) = (authority.ok_or(Page::Malformed)?, &mut head.headers);
     headers::strip_hop_by_hop(headers);
-    headers::set_forwarded(headers, origin.ip, &authority, origin.https);
+    headers::set_forwarded(headers, ip, authority.ok_or(Page::Malformed)?, https);
     headers::join_cookies(headers);
-    headers.insert(header::HOST, authority);
     if let Some(certificate) = certificate {
         headers.insert(headers::CLIENT_CERT, certificate);
     }

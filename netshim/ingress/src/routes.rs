@@ -128,6 +128,7 @@ pub struct Table {
 impl Table {
     /// Among identical routes, the first wins.
     #[must_use]
+    #[inline]
     pub fn new(routes: impl IntoIterator<Item = Route>) -> Self {
         let mut hosts = HashMap::<String, Vec<Arc<Route>>>::new();
         for route in routes.into_iter().map(Arc::new) {
@@ -147,37 +148,59 @@ impl Table {
     }
 
     /// An exact host hides a wildcard, even if only the wildcard has a matching path.
-    fn of_host(&self, host: &str) -> &[Arc<Route>] {
-        covering(host).find_map(|name| self.hosts.get(&*name)).map_or(&[], Vec::as_slice)
+    pub(crate) fn of_host(&self, host: &str) -> HostRoutes<'_> {
+        let routes = covering(host).find_map(|name| self.hosts.get(&*name));
+        HostRoutes(routes.map_or(&[], Vec::as_slice))
     }
 
-    /// Whether the path matters for requests to a host.
-    pub(crate) fn routes_by_path(&self, host: &str) -> bool {
-        self.of_host(host).iter().any(|route| route.path != "/")
+    /// For a guarded route that other nodes serve: a route that refuses all clients, if this table
+    /// would lead there by a more general route of the same app.
+    #[must_use]
+    pub fn missing_guard(&self, host: &str, guarded: &Route) -> Option<Route> {
+        let mut prefixes =
+            self.of_host(host).0.iter().filter(|it| it.path_match != PathMatch::Exact);
+        let open = prefixes.find(|route| route.matches(&guarded.path))?;
+        let is_here = self.hosts.contains_key(host) && open.path == guarded.path;
+        (open.app == guarded.app && !is_here).then(|| Route {
+            from: Some(Vec::new()),
+            path_match: guarded.path_match,
+            ..Route::new(vec![host.to_owned()], guarded.path.clone(), open.app.clone(), open.to)
+        })
+    }
+}
+
+/// The routes of one host, with the longest path first.
+#[derive(Clone, Copy)]
+pub(crate) struct HostRoutes<'a>(&'a [Arc<Route>]);
+
+impl<'a> HostRoutes<'a> {
+    /// Whether the path matters.
+    pub(crate) fn depend_on_path(self) -> bool {
+        self.0.iter().any(|route| route.path != "/")
     }
 
     /// The route with the longest prefix that a path literally begins with.
-    fn longest_match(&self, host: &str, path: &str) -> Option<&Route> {
-        self.of_host(host).iter().map(|route| &**route).find(|route| route.matches(path))
+    fn longest_match(self, path: &str) -> Option<&'a Route> {
+        self.0.iter().map(|route| &**route).find(|route| route.matches(path))
     }
 
     /// Finds a request's route, and the path to forward if that is not the client's.
     ///
     /// However the app reads the forwarded path, it belongs to this route. A path is normalized
     /// only if that is needed to make it so.
-    pub(crate) fn find(&self, host: &str, path: &str) -> Result<(&Route, Option<String>), Page> {
-        if let Ok(route) = self.only_route(host, path) {
+    pub(crate) fn find(self, path: &str) -> Result<(&'a Route, Option<String>), Page> {
+        if let Ok(route) = self.only_route(path) {
             return Ok((route, None));
         }
-        let names = self.of_host(host).iter().flat_map(|route| path::segments(&route.path));
+        let names = self.0.iter().flat_map(|route| path::segments(&route.path));
         let names: HashSet<&str> = names.collect();
         let path = path::normalized(path, |name| names.contains(name));
-        Ok((self.only_route(host, &path)?, Some(path)))
+        Ok((self.only_route(&path)?, Some(path)))
     }
 
-    fn only_route(&self, host: &str, path: &str) -> Result<&Route, Page> {
-        let route = self.longest_match(host, path).ok_or(Page::NoApp)?;
-        if !self.routes_by_path(host) {
+    fn only_route(self, path: &str) -> Result<&'a Route, Page> {
+        let route = self.longest_match(path).ok_or(Page::NoApp)?;
+        if !self.depend_on_path() {
             return Ok(route);
         }
         let readings = Readings::of(path);
@@ -188,24 +211,10 @@ impl Table {
                 && other.is_narrower_than(route)
                 && readings.may_enter(&other.path, case, other.path_match == PathMatch::Text)
         };
-        match readings.may_leave(&route.path) || self.of_host(host).iter().any(is_candidate) {
+        match readings.may_leave(&route.path) || self.0.iter().any(is_candidate) {
             true => Err(Page::AmbiguousPath),
             false => Ok(route),
         }
-    }
-
-    /// For a guarded route that other nodes serve: a route that refuses all clients, if this table
-    /// would lead there by a more general route of the same app.
-    #[must_use]
-    pub fn missing_guard(&self, host: &str, guarded: &Route) -> Option<Route> {
-        let mut prefixes = self.of_host(host).iter().filter(|it| it.path_match != PathMatch::Exact);
-        let open = prefixes.find(|route| route.matches(&guarded.path))?;
-        let is_here = self.hosts.contains_key(host) && open.path == guarded.path;
-        (open.app == guarded.app && !is_here).then(|| Route {
-            from: Some(Vec::new()),
-            path_match: guarded.path_match,
-            ..Route::new(vec![host.to_owned()], guarded.path.clone(), open.app.clone(), open.to)
-        })
     }
 }
 
@@ -245,7 +254,7 @@ mod tests {
             ("b.com", "/", None),
             ("com", "/", None),
         ] {
-            let found = table.find(host, path).ok().map(|(route, _)| &*route.app);
+            let found = table.of_host(host).find(path).ok().map(|(route, _)| &*route.app);
             assert_eq!(found, app, "{host}{path}");
         }
     }
@@ -294,10 +303,10 @@ mod tests {
             "/api/..%2Finternal",
             "/api%2Fv1",
         ] {
-            assert_eq!(table.find("a.com", path), Err(Page::AmbiguousPath), "{path}");
+            assert_eq!(table.of_host("a.com").find(path), Err(Page::AmbiguousPath), "{path}");
         }
-        assert_eq!(table.find("b.com", "/api/..;/internal"), Err(Page::AmbiguousPath));
-        assert_eq!(table.find("b.com", "/api/../internal"), Err(Page::NoApp));
+        assert_eq!(table.of_host("b.com").find("/api/..;/internal"), Err(Page::AmbiguousPath));
+        assert_eq!(table.of_host("b.com").find("/api/../internal"), Err(Page::NoApp));
     }
 
     #[test]
@@ -319,7 +328,7 @@ mod tests {
             ("a.com", "*", "/"),
             ("one.com", "//x/../..%2F\\admin", "/"),
         ] {
-            let found = table.find(host, path).map(|(route, path)| (&*route.path, path));
+            let found = table.of_host(host).find(path).map(|(route, path)| (&*route.path, path));
             assert_eq!(found, Ok((prefix, None)), "{path}");
         }
     }
@@ -335,7 +344,7 @@ mod tests {
             ("//api/a%2Fb/%41", "/api", "/api/a%2Fb/%41"),
             ("/%61pi/.", "/api", "/api/"),
         ] {
-            let found = table.find("a.com", path).map(|(route, path)| (&*route.path, path));
+            let found = table.of_host("a.com").find(path).map(|(route, path)| (&*route.path, path));
             assert_eq!(found, Ok((prefix, Some(forwarded.into()))), "{path}");
         }
     }
@@ -372,7 +381,11 @@ mod tests {
             ("/%77p-login.php", None),
             ("/WP-login.php", None),
         ] {
-            assert_eq!(table.find("a.com", path).ok().map(|(it, _)| &*it.app), app, "{path}");
+            assert_eq!(
+                table.of_host("a.com").find(path).ok().map(|(it, _)| &*it.app),
+                app,
+                "{path}"
+            );
         }
     }
 

@@ -14,7 +14,6 @@ use tokio::sync::watch;
 use crate::admission::{Admission, Sizes};
 use crate::connection::{self, Server};
 use crate::counters::Counters;
-use crate::debug_log;
 use crate::gauges::LIMITS;
 use crate::guards::basic_auth::Passwords;
 use crate::guards::rate_limit::Rates;
@@ -23,6 +22,7 @@ use crate::routes::Table;
 use crate::tls::Configs;
 use crate::upstream::Pool;
 use crate::wire::{self, Command, Reply, Setup};
+use crate::{debug_log, task};
 
 /// The default of [`Setup::client_timeout_ms`].
 const CLIENT_TIMEOUT_MS: u64 = 60_000;
@@ -47,6 +47,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    #[inline]
     fn new(setup: Setup, previous: &Self) -> Self {
         Self {
             tls: Configs::new(&setup, &previous.tls),
@@ -64,7 +65,8 @@ impl Snapshot {
 /// State shared by all worker threads.
 pub(crate) struct ProcessState {
     snapshot: RwLock<Arc<Snapshot>>,
-    pub(crate) counters: OnceLock<Arc<Counters>>,
+    /// It is never unmapped, so that threads need not share a reference count.
+    pub(crate) counters: OnceLock<&'static Counters>,
     pub(crate) rates: Rates,
     pub(crate) passwords: Passwords,
     admission: Arc<Admission>,
@@ -94,6 +96,7 @@ type Listener = ((u16, bool), OwnedFd);
 ///
 /// # Errors
 /// A worker thread or its runtime cannot be created.
+#[inline]
 pub fn run(agent: &UnixListener, build: &str, threads: usize, sizes: Sizes) -> io::Result<()> {
     let (snapshot, counters, rates, passwords) = Default::default();
     let admission = Admission::new(sizes);
@@ -122,6 +125,7 @@ pub fn run(agent: &UnixListener, build: &str, threads: usize, sizes: Sizes) -> i
 }
 
 /// Handles an agent's commands until it disconnects. Returns `true` if the process is to retire.
+#[inline]
 fn handle_commands(
     socket: &UnixStream,
     shared: &ProcessState,
@@ -138,7 +142,7 @@ fn handle_commands(
             && let Some(Ok(counters)) = fds.pop().map(|fd| Counters::map(&fd.into()))
         {
             // Each agent sends the same file.
-            let _ = shared.counters.set(Arc::new(counters));
+            shared.counters.get_or_init(|| Box::leak(Box::new(counters)));
         }
         let all = listeners.borrow().clone();
         if !fds.is_empty() {
@@ -178,7 +182,7 @@ async fn work(
     let pool = Pool::default();
     let mut accepting = Vec::new();
     let (sweeper, state, is_serving) = (pool.clone(), shared.clone(), retiring.clone());
-    let sweeping = tokio::spawn(async move {
+    let sweeping = task::spawn(async move {
         let mut refused = [0; LIMITS.len()];
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
@@ -200,7 +204,7 @@ async fn work(
                 https: *https,
                 retiring: retiring.clone(),
             };
-            accepting.push(tokio::spawn(accept(listener, server)));
+            accepting.push(task::spawn(accept(listener, server)));
         }
         if listeners.changed().await.is_err() {
             break;
@@ -221,7 +225,7 @@ async fn accept(listener: TcpListener, server: Server) {
             Ok((stream, peer)) => {
                 let peer = peer.ip().to_canonical();
                 let permit = server.shared.admission.permit(peer);
-                tokio::spawn(connection::serve(stream, peer, server.clone(), permit));
+                task::spawn(connection::serve(stream, peer, server.clone(), permit));
             }
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }

@@ -10,7 +10,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
+use tokio_rustls::server::TlsStream;
+
+use crate::batch::Batched;
+use crate::read_waker::ReadWaker;
 
 /// How long the rest of an upload is read and dropped: in total, and while nothing arrives.
 const LINGER_MAX: Duration = Duration::from_secs(30);
@@ -23,11 +28,12 @@ impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
 pub(crate) struct Stream {
     inner: Pin<Box<dyn Duplex>>,
     peer: Peer,
+    read_waker: ReadWaker,
 }
 
 enum Peer {
-    /// The socket below a TLS session, which is in a stream of its own.
-    BelowTls,
+    /// The socket below a TLS session, or a batch above one. The session is in a stream of its own.
+    Indirect,
     /// A replica may answer and close while it is still written to. Such a write counts as done,
     /// so that the answer is read.
     Replica,
@@ -36,18 +42,35 @@ enum Peer {
     Client { is_uploading: Arc<AtomicBool>, linger: Option<(Instant, Pin<Box<Sleep>>)> },
 }
 
+/// The constructors that a handshake calls are neither generic nor inlined, so that reading and
+/// writing are compiled with this crate, for speed.
 impl Stream {
-    pub(crate) fn below_tls(inner: impl Duplex + 'static) -> Self {
-        Self { inner: Box::pin(inner), peer: Peer::BelowTls }
+    fn new(inner: Pin<Box<dyn Duplex>>, peer: Peer) -> Self {
+        Self { inner, peer, read_waker: ReadWaker::default() }
+    }
+
+    #[inline(never)]
+    pub(crate) fn below_tls(inner: TcpStream) -> Self {
+        Self::new(Box::pin(inner), Peer::Indirect)
+    }
+
+    pub(crate) fn batched(inner: Batched) -> Self {
+        Self::new(Box::pin(inner), Peer::Indirect)
     }
 
     pub(crate) fn to_replica(inner: impl Duplex + 'static) -> Self {
-        Self { inner: Box::pin(inner), peer: Peer::Replica }
+        Self::new(Box::pin(inner), Peer::Replica)
     }
 
     /// `is_uploading` says whether the last request had a body.
-    pub(crate) fn to_client(inner: impl Duplex + 'static, is_uploading: Arc<AtomicBool>) -> Self {
-        Self { inner: Box::pin(inner), peer: Peer::Client { is_uploading, linger: None } }
+    #[inline(never)]
+    pub(crate) fn to_client(inner: TcpStream, is_uploading: Arc<AtomicBool>) -> Self {
+        Self::new(Box::pin(inner), Peer::Client { is_uploading, linger: None })
+    }
+
+    #[inline(never)]
+    pub(crate) fn to_tls_client(inner: TlsStream<Self>, is_uploading: Arc<AtomicBool>) -> Self {
+        Self::new(Box::pin(inner), Peer::Client { is_uploading, linger: None })
     }
 
     fn tolerate<T>(&self, result: io::Result<T>, otherwise: T) -> Poll<io::Result<T>> {
@@ -65,7 +88,11 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.inner.as_mut().poll_read(cx, buffer)
+        let Self { inner, peer, read_waker } = &mut *self;
+        match peer {
+            Peer::Indirect => inner.as_mut().poll_read(cx, buffer),
+            _ => read_waker.poll(cx, |cx| inner.as_mut().poll_read(cx, buffer)),
+        }
     }
 }
 
@@ -102,7 +129,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { inner, peer } = &mut *self;
+        let Self { inner, peer, read_waker } = &mut *self;
         let Peer::Client { is_uploading, linger } = peer else {
             return inner.as_mut().poll_shutdown(cx);
         };
@@ -117,7 +144,7 @@ impl AsyncWrite for Stream {
         let mut space = [MaybeUninit::uninit(); 16 << 10];
         while Instant::now() < *end {
             let mut buffer = ReadBuf::uninit(&mut space);
-            match inner.as_mut().poll_read(cx, &mut buffer) {
+            match read_waker.poll(cx, |cx| inner.as_mut().poll_read(cx, &mut buffer)) {
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
                     timer.as_mut().reset(Instant::now() + LINGER_IDLE);
                 }

@@ -43,6 +43,7 @@ pub(crate) struct Configs {
 
 impl Configs {
     /// Unreadable certificates are left out: the agent reports them. Session tickets stay valid.
+    #[inline]
     pub(crate) fn new(setup: &Setup, previous: &Self) -> Self {
         let certificates = setup.certificates.iter().filter_map(|one| {
             let key = chain::read(one.pem.as_bytes()).ok()?;
@@ -83,6 +84,7 @@ impl Configs {
     }
 }
 
+#[inline]
 fn config(resolver: Arc<Resolver>, verifier: Arc<dyn ClientCertVerifier>) -> Option<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
@@ -94,6 +96,7 @@ fn config(resolver: Arc<Resolver>, verifier: Arc<dyn ClientCertVerifier>) -> Opt
     Some(config)
 }
 
+#[inline]
 fn challenge_config(setup: &Setup) -> Option<Arc<ServerConfig>> {
     let answers = setup.challenges.iter().filter_map(|(host, authorization)| {
         Some((host.clone(), pki::ecdsa::alpn_challenge(host, authorization).ok()?))

@@ -4,27 +4,31 @@
 //! connection is reused for at most [`REUSE`], so requests stop before that replica is stopped.
 
 mod connect;
+mod retry;
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::hash::{Hash, Hasher};
 use std::net::SocketAddrV4;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use addr::Affinity;
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
-use hyper::{Method, Request, Response};
+use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout_at;
 
 use self::connect::connect;
+use self::retry::RequestCopy;
 use crate::body::Upload;
 use crate::counters::Meter;
 use crate::debug_log;
 use crate::gates::Gates;
 use crate::pages::Page;
+use crate::task;
 
 /// Shorter than a spec's `drain`, which defaults to 5 s.
 const REUSE: Duration = Duration::from_secs(2);
@@ -49,12 +53,23 @@ type Http1 = http1::SendRequest<Upload>;
 type Http2 = http2::SendRequest<Upload>;
 
 /// Where a request goes. Only requests with equal targets share connections.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) address: SocketAddrV4,
     pub(crate) affinity: Option<Affinity>,
     /// Set if the replicas speak TLS.
     pub(crate) server_name: Option<Arc<str>>,
+}
+
+/// A target is hashed twice for each request. Most have only an address, which takes one write.
+impl Hash for Target {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let Self { address, affinity, server_name } = self;
+        hasher.write_u64(u64::from(address.ip().to_bits()) << 16 | u64::from(address.port()));
+        if affinity.is_some() || server_name.is_some() {
+            (affinity, server_name).hash(hasher);
+        }
+    }
 }
 
 impl Target {
@@ -105,7 +120,7 @@ impl Pool {
             return self.put(to, since, sender);
         }
         let pool = self.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             if sender.ready().await.is_ok() {
                 pool.put(to, since, sender);
             }
@@ -137,7 +152,7 @@ impl Pool {
         &self,
         to: &Target,
         http2: bool,
-        meter: &Meter,
+        meter: Meter,
     ) -> Result<(), Page> {
         let deadline = tokio::time::Instant::now() + COLD_START_TIMEOUT;
         let mut turn: Option<OwnedSemaphorePermit> = None;
@@ -162,7 +177,7 @@ impl Pool {
     }
 
     /// Makes sure that there is a connection for the next request.
-    async fn prepare(&self, to: &Target, http2: bool, meter: &Meter) -> Result<(), Page> {
+    async fn prepare(&self, to: &Target, http2: bool, meter: Meter) -> Result<(), Page> {
         if http2 {
             meter.waiting();
             return self.shared_connection(to).await.map(drop);
@@ -193,7 +208,7 @@ impl Pool {
                 Some(idle) => idle,
                 None => Box::pin(connect_http1(&to)).await?,
             };
-            let again = copy(&request);
+            let again = RequestCopy::of(&request);
             let mut error = match sender.try_send_request(request).await {
                 Ok(response) => {
                     self.keep(to, since, sender);
@@ -202,7 +217,7 @@ impl Pool {
                 Err(error) => error,
             };
             to.log("a request to", error.error());
-            match error.take_message().or(again) {
+            match error.take_message().or_else(|| again?.into_request()) {
                 Some(unsent) if retries < RETRIES_MAX => request = unsent,
                 _ => return Err(error_page(error.error())),
             }
@@ -241,24 +256,11 @@ impl Pool {
         let shaken =
             handshake.await.inspect_err(|error| to.log("the HTTP/2 handshake with", error));
         let (sender, connection) = shaken.map_err(|_| Page::BadGateway)?;
-        tokio::spawn(connection);
+        task::spawn(async { drop(connection.await) });
         let new = SharedConnection { since: Instant::now(), sender, streams: Arc::default() };
         all().insert(to.clone(), new.clone());
         Ok(new)
     }
-}
-
-/// Copies a request for a retry, if it is safe and has no body.
-fn copy(request: &Request<Upload>) -> Option<Request<Upload>> {
-    let safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    if !safe || !request.body().is_end_stream() {
-        return None;
-    }
-    let mut copy = Request::new(Upload::default());
-    *copy.method_mut() = request.method().clone();
-    *copy.uri_mut() = request.uri().clone();
-    *copy.headers_mut() = request.headers().clone();
-    Some(copy)
 }
 
 /// The error page: that of a failed upload, otherwise 502.
@@ -282,6 +284,6 @@ async fn connect_http1(to: &Target) -> Result<(Instant, Http1), Page> {
         .max_headers(HEADERS_MAX)
         .handshake(io);
     let (sender, connection) = handshake.await.map_err(|_| Page::BadGateway)?;
-    tokio::spawn(connection.with_upgrades());
+    task::spawn(async { drop(connection.with_upgrades().await) });
     Ok((Instant::now(), sender))
 }

@@ -39,6 +39,7 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     /// `None` if none of the texts holds a CA.
+    #[inline]
     pub(crate) fn new(pems: &[Arc<str>]) -> Option<Self> {
         let authorities = Vec::from_iter(pems.iter().filter_map(|pem| {
             let mut roots = RootCertStore::empty();
@@ -53,6 +54,7 @@ impl Verifier {
     }
 
     /// The identity of a client that has completed the handshake with this chain.
+    #[inline]
     pub(crate) fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Identity> {
         let (leaf, rest) = chain.split_first()?;
         // With a single CA, the handshake has shown it.
