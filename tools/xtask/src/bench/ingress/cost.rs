@@ -84,7 +84,7 @@ pub(super) fn compare(built: &Path, rounds: usize, report: &mut Report) -> Resul
             (0..times).try_for_each(|_| load(&flock, proxy, requests, &options))?;
             Ok(f64::from(requests * times) / (cpu_s(proxy)? - before_s))
         })?;
-        let goal = 1.5 * rates[2].max(rates[3]);
+        let goal = (0.95 * rates[1]).max(1.5 * rates[2].max(rates[3]));
         report.add(figure(metric, rates, "per CPU-second", Better::Higher).goal(goal))?;
     }
     let start = Instant::now();
