@@ -21,6 +21,7 @@
 //! control socket's JSON and the handshake, is reached only through `#[inline]` and `async`
 //! functions. Those are compiled with the calling crate, for size.
 
+mod accept;
 mod admission;
 mod batch;
 mod body;

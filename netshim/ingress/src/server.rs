@@ -9,10 +9,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
+use crate::accept::{self, Handover, Source};
 use crate::admission::{Admission, Sizes};
-use crate::connection::{self, Server};
+use crate::connection::Server;
 use crate::counters::Counters;
 use crate::gauges::LIMITS;
 use crate::guards::basic_auth::Passwords;
@@ -26,8 +27,8 @@ use crate::{debug_log, task};
 
 /// The default of [`Setup::client_timeout_ms`].
 const CLIENT_TIMEOUT_MS: u64 = 60_000;
-/// The pause after a failed accept, for example when out of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How often a retired process looks whether its connections have ended.
+const DRAIN_PAUSE: Duration = Duration::from_millis(100);
 /// The interval for closing idle upstream connections, and for writing the state of the limits.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// The drain timeout after a new process has taken over.
@@ -69,7 +70,7 @@ pub(crate) struct ProcessState {
     pub(crate) counters: OnceLock<&'static Counters>,
     pub(crate) rates: Rates,
     pub(crate) passwords: Passwords,
-    admission: Arc<Admission>,
+    pub(crate) admission: Arc<Admission>,
 }
 
 impl ProcessState {
@@ -103,9 +104,9 @@ pub fn run(agent: &UnixListener, build: &str, threads: usize, sizes: Sizes) -> i
     let shared = Arc::new(ProcessState { snapshot, counters, rates, passwords, admission });
     let (sender, receiver) = watch::channel(Arc::new(Vec::<Listener>::new()));
     let mut workers = Vec::new();
-    for index in 0..threads.max(1) {
+    for (index, source) in accept::sources(threads.max(1)).into_iter().enumerate() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let worker = work(shared.clone(), receiver.clone(), index == 0);
+        let worker = work(shared.clone(), receiver.clone(), source, index == 0);
         let thread = thread::Builder::new().name("ingress".into()).stack_size(STACK_BYTES);
         workers.push(thread.spawn(move || runtime.block_on(worker))?);
     }
@@ -174,13 +175,13 @@ fn handle_commands(
 /// A worker thread: accepts and serves connections, and drains them once the process retires.
 async fn work(
     shared: Arc<ProcessState>,
-    mut listeners: watch::Receiver<Arc<Vec<Listener>>>,
+    listeners: watch::Receiver<Arc<Vec<Listener>>>,
+    source: Source,
     writes_limits: bool,
 ) {
     // Dropping `serving` tells connections to drain.
     let (serving, retiring) = watch::channel(());
     let pool = Pool::default();
-    let mut accepting = Vec::new();
     let (sweeper, state, is_serving) = (pool.clone(), shared.clone(), retiring.clone());
     let sweeping = task::spawn(async move {
         let mut refused = [0; LIMITS.len()];
@@ -193,41 +194,44 @@ async fn work(
             }
         }
     });
+    let server = |https| Server {
+        shared: shared.clone(),
+        pool: pool.clone(),
+        https,
+        retiring: retiring.clone(),
+    };
+    match source {
+        Source::Listeners(queues) => listen(listeners, queues, server).await,
+        Source::Queue(queue) => {
+            drop(listeners);
+            accept::receive(queue, server).await;
+        }
+    }
+    drop(serving);
+    let until = Instant::now() + RETIRE_MAX;
+    while shared.admission.open_connections() > 0 && Instant::now() < until {
+        tokio::time::sleep(DRAIN_PAUSE).await;
+    }
+    sweeping.abort();
+}
+
+/// Accepts on each listener that the agent sends, until the process retires.
+async fn listen(
+    mut listeners: watch::Receiver<Arc<Vec<Listener>>>,
+    queues: Vec<mpsc::Sender<Handover>>,
+    server: impl Fn(bool) -> Server,
+) {
+    let mut accepting = Vec::new();
     loop {
         let all = listeners.borrow_and_update().clone();
         for ((_, https), fd) in all.iter().skip(accepting.len()) {
             let listener = fd.try_clone().map(std::net::TcpListener::from);
             let Ok(listener) = listener.and_then(TcpListener::from_std) else { continue };
-            let server = Server {
-                shared: shared.clone(),
-                pool: pool.clone(),
-                https: *https,
-                retiring: retiring.clone(),
-            };
-            accepting.push(task::spawn(accept(listener, server)));
+            accepting.push(task::spawn(accept::listen(listener, server(*https), queues.clone())));
         }
         if listeners.changed().await.is_err() {
             break;
         }
     }
     accepting.iter().for_each(tokio::task::JoinHandle::abort);
-    drop(serving);
-    let until = Instant::now() + RETIRE_MAX;
-    while shared.admission.open_connections() > 0 && Instant::now() < until {
-        tokio::time::sleep(ACCEPT_PAUSE).await;
-    }
-    sweeping.abort();
-}
-
-async fn accept(listener: TcpListener, server: Server) {
-    loop {
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                let peer = peer.ip().to_canonical();
-                let permit = server.shared.admission.permit(peer);
-                task::spawn(connection::serve(stream, peer, server.clone(), permit));
-            }
-            Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-        }
-    }
 }

@@ -30,6 +30,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 
 const WAIT: Duration = Duration::from_secs(10);
+/// Not all of these listen themselves.
+const MANY_THREADS: usize = 12;
 
 struct Ingress {
     control: Control,
@@ -40,20 +42,20 @@ struct Ingress {
 }
 
 /// A process without listeners.
-fn start(name: &str, sizes: Sizes) -> (Control, PathBuf, thread::JoinHandle<()>) {
+fn start(name: &str, threads: usize, sizes: Sizes) -> (Control, PathBuf, thread::JoinHandle<()>) {
     let path = std::env::temp_dir().join(format!("ingress-{name}-{}", std::process::id()));
     let _ = std::fs::remove_file(&path);
     let agent = UnixListener::bind(&path).unwrap();
-    let thread = thread::spawn(move || server::run(&agent, "test", 2, sizes).unwrap());
+    let thread = thread::spawn(move || server::run(&agent, "test", threads, sizes).unwrap());
     (Control::connect(&path).unwrap(), path, thread)
 }
 
 fn ingress(name: &str, setup: Setup) -> Ingress {
-    sized_ingress(name, setup, Sizes::default())
+    sized_ingress(name, setup, 2, Sizes::default())
 }
 
-fn sized_ingress(name: &str, setup: Setup, sizes: Sizes) -> Ingress {
-    let (mut control, path, thread) = start(name, sizes);
+fn sized_ingress(name: &str, setup: Setup, threads: usize, sizes: Sizes) -> Ingress {
+    let (mut control, path, thread) = start(name, threads, sizes);
     let bind = || {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -335,7 +337,7 @@ fn https_is_answered_with_the_certificate_of_its_name() {
     let (to, _seen) = replica("X-App: web\r\n");
     let (setup, config) =
         with_tls(Setup { routes: vec![route("a.test", to, true)], ..Setup::default() });
-    let ingress = ingress("tls", setup);
+    let ingress = sized_ingress("tls", setup, MANY_THREADS, Sizes::default());
     let config = Arc::new(config);
     let ask = |name: &'static str| {
         let mut tls =
@@ -361,7 +363,7 @@ fn https_is_answered_with_the_certificate_of_its_name() {
 fn the_next_process_takes_over_without_a_refused_connection() {
     let (to, _seen) = replica("X-App: web\r\n");
     let setup = Setup { routes: vec![route("a.test", to, false)], ..Setup::default() };
-    let old = ingress("old", setup.clone());
+    let old = sized_ingress("old", setup.clone(), MANY_THREADS, Sizes::default());
     let http = old.http;
     let stop = Arc::new(atomic::AtomicBool::new(false));
     let asking = {
@@ -376,7 +378,7 @@ fn the_next_process_takes_over_without_a_refused_connection() {
         })
     };
     thread::sleep(Duration::from_millis(100));
-    let (mut new, path, thread) = start("new", Sizes::default());
+    let (mut new, path, thread) = start("new", MANY_THREADS, Sizes::default());
     new.serve(setup).unwrap();
     let sockets = old.control.retire().unwrap();
     assert_eq!(sockets.len(), 2);

@@ -28,7 +28,7 @@ impl Rig {
         let proxies = vec![(Ipv4Addr::LOCALHOST.into(), 32)];
         let setup =
             Setup { routes: vec![route("a.test", to, false), slow], proxies, ..Setup::default() };
-        let mut ingress = sized_ingress(name, setup, SIZES);
+        let mut ingress = sized_ingress(name, setup, 2, SIZES);
         let path = ingress.path.with_extension("counters");
         let mut options = std::fs::File::options();
         let file = options.read(true).write(true).create_new(true).open(&path).unwrap();
