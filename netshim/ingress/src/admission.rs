@@ -11,6 +11,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use limits::{Eviction, Holder, Lease, Limit, Limiter, Owner, Reading, Work, client_network};
 
+const CONNECTIONS_MIN: usize = 16_384;
+/// An idle connection takes up to 32 KiB, so a full ingress takes about a sixteenth of the memory.
+const MEMORY_PER_CONNECTION_BYTES: u64 = 512 << 10;
+/// Its socket, one to a replica, one for a further stream, and one for idle upstream connections.
+/// Without a free descriptor the process could not accept a client, and would evict nobody for it.
+const FILES_PER_CONNECTION: u64 = 4;
+/// One client needs no more of a larger machine.
+const CLIENT_CONNECTIONS_MAX: usize = 1_024;
+
 /// The sizes of the limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
@@ -23,9 +32,21 @@ pub struct Sizes {
     pub streams: usize,
 }
 
+impl Sizes {
+    /// The limits on a machine with this memory, for a process that may open so many files.
+    #[must_use]
+    pub fn for_machine(memory_bytes: u64, open_files: u64) -> Self {
+        let room =
+            (memory_bytes / MEMORY_PER_CONNECTION_BYTES).min(open_files / FILES_PER_CONNECTION);
+        let connections = (room as usize).max(CONNECTIONS_MIN);
+        Self { connections, client_connections: CLIENT_CONNECTIONS_MAX, streams: connections }
+    }
+}
+
+/// The limits on a small machine.
 impl Default for Sizes {
     fn default() -> Self {
-        Self { connections: 16_384, client_connections: 1_024, streams: 16_384 }
+        Self::for_machine(0, 0)
     }
 }
 
@@ -143,6 +164,27 @@ impl Drop for Permit {
             if *count == 0 {
                 clients.connections.remove(&self.client);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_follow_the_memory_as_far_as_files_can_be_opened() {
+        for (memory_mib, open_files, expected) in [
+            (128, 1 << 20, 16_384),
+            (8 << 10, 1 << 20, 16_384),
+            (32 << 10, 1 << 20, 65_536),
+            (1 << 20, 1 << 20, 262_144),
+            (1 << 20, 1 << 19, 131_072),
+            (1 << 20, 4096, 16_384),
+        ] {
+            let Sizes { connections, client_connections, streams } =
+                Sizes::for_machine(memory_mib << 20, open_files);
+            assert_eq!((connections, client_connections, streams), (expected, 1_024, expected));
         }
     }
 }

@@ -8,8 +8,10 @@ use containers::shim::raise_open_files;
 use containers::sys;
 use ingress::{Sizes, control, server};
 
-/// Leaves most CPUs to the apps.
-const THREADS_MAX: usize = 4;
+/// A machine has this many threads if it has the CPUs for them.
+const THREADS_MIN: usize = 4;
+/// Leaves most CPUs of a large machine to the apps.
+const CPUS_PER_THREAD: usize = 4;
 
 /// Allowed syscalls: sockets, memory, threads and time. The process can open no file and execute
 /// nothing.
@@ -78,10 +80,12 @@ pub fn main() -> i32 {
     let run = || {
         let agent = UnixListener::from(sys::inherited_fd(0)?);
         let build = control::build();
-        let threads = std::thread::available_parallelism().map_or(1, usize::from);
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         raise_open_files();
+        let open_files = sys::hard_limit(libc::RLIMIT_NOFILE)?;
+        let sizes = Sizes::for_machine(setup::host::memory_bytes(), open_files);
         sandbox::confine(Helper::Ingress, &profile())?;
-        server::run(&agent, &build, threads.min(THREADS_MAX), Sizes::default())
+        server::run(&agent, &build, threads(cpus), sizes)
     };
     match run() {
         Ok(()) => 0,
@@ -90,6 +94,10 @@ pub fn main() -> i32 {
             1
         }
     }
+}
+
+fn threads(cpus: usize) -> usize {
+    (cpus / CPUS_PER_THREAD).max(THREADS_MIN).min(cpus)
 }
 
 fn profile() -> Profile {
@@ -107,6 +115,11 @@ mod tests {
     use containers::seccomp::{self, names};
 
     use super::*;
+
+    #[test]
+    fn threads_follow_the_cpus() {
+        assert_eq!([1, 2, 4, 8, 19, 20, 64, 256].map(threads), [1, 2, 4, 4, 4, 5, 16, 64]);
+    }
 
     #[test]
     fn the_process_opens_no_file_and_executes_nothing() {
