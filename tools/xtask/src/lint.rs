@@ -31,7 +31,7 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
 
 fn is_exempt(name: &str) -> bool {
     // The scripts of a release stay as they were written.
-    name.starts_with("tools/released/") && !name.ends_with("/upgrade.sh")
+    name.starts_with("tools/released/") && !name.contains("/upgrade")
         || include_str!("lint/exempt.txt").lines().any(|line| line == name)
 }
 

@@ -57,7 +57,9 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
 pub(crate) fn upgrade() -> Result<()> {
     let built = &run::build_tests()?.dir;
     let program = |name| previous::program(previous::COMMIT, name, previous::Profile::Test);
-    script(&latest()?.join("upgrade.sh"), &[built, &program("quelead")?, &program("quelea")?])
+    let args: [&Path; 3] = [built, &program("quelead")?, &program("quelea")?];
+    script(&latest()?.join("upgrade.sh"), &args)?;
+    script(&latest()?.join("upgrade-network.sh"), &args)
 }
 
 /// Runs a script, which succeeds if nothing is broken and otherwise prints what is.
