@@ -258,9 +258,12 @@ fn apps(site: &str, cluster: &Cluster, pods: &LocalPods, services: &Services) ->
     let apps = directory.apps.iter().filter_map(|(key, entry)| {
         let (namespace, name) = key;
         let spec = cluster.sched.spec_of(namespace, name)?;
-        let takes = |pod: &Backend| {
-            pod.is(Condition::Ready) && (pod.is(Condition::Primary) || !spec.serve.primary)
+        let is = |pod: &Backend, condition| {
+            pod.is(condition) && (pod.is(Condition::Primary) || !spec.serve.primary)
         };
+        // As for local clients, the restart of an agent does not take an app's last replica away.
+        let has_ready = entry.pods.iter().any(|pod| is(pod, Condition::Ready));
+        let takes = |pod| is(pod, if has_ready { Condition::Ready } else { Condition::Unattended });
         // The backends of a service without containers are under their own apps' rules.
         let replicas = entry.pods.iter().filter(|_| !entry.borrowed);
         let hosts = spec.publish.iter().filter(|publish| publish.web.is_some());

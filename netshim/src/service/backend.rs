@@ -40,6 +40,8 @@ pub enum Condition {
     Primary,
     /// Gossip suspects its node, or the path to that is broken.
     Suspect,
+    /// It was ready when its node's agent stopped, and still runs.
+    Unattended,
 }
 
 /// One bit for each [`Condition`].

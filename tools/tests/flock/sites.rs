@@ -116,6 +116,7 @@ fn sites_reach_the_apps_that_name_them_and_fail_over() {
     fails(&oslo, "front", &netshim::sites::alias(1, private).to_string(), "cannot connect");
 
     copies_reach_the_other_site(&berlin, &oslo);
+    a_single_replica_serves_while_its_agent_restarts(&berlin, &oslo);
 
     // One command deploys to both sites, and one lists them.
     let spec = hello_spec(1, "")
@@ -148,6 +149,19 @@ fn sites_reach_the_apps_that_name_them_and_fail_over() {
     eventually("oslo runs berlin's replicas", || {
         oslo.json(&["ps", "hello"])["apps"][0]["ready"] == 3
     });
+}
+
+fn a_single_replica_serves_while_its_agent_restarts(berlin: &Flock, oslo: &Flock) {
+    let pid = |text: anyhow::Result<String>| Pid::from_raw(text.unwrap().trim().parse().unwrap());
+    let (init, agent) = (pid(berlin.netns_pid("n2")), pid(berlin.agent_of("n2")));
+    kill(init, Signal::SIGSTOP).unwrap();
+    kill(agent, Signal::SIGTERM).unwrap();
+    eventually("n2 has left", || berlin.line("events").contains("NodeLeft"));
+    // The time that the news takes to the other site.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    answers(oslo, "front", "db.shop.berlin", "db.0", "n2");
+    kill(init, Signal::SIGCONT).unwrap();
+    eventually("n2 is back", || berlin.say(&["--node", "n2", "status"]).code == 0);
 }
 
 fn copies_reach_the_other_site(berlin: &Flock, oslo: &Flock) {

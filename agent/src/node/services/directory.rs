@@ -112,10 +112,10 @@ impl BackendOptions {
             node if rack(node).is_some_and(|it| Some(it) == rack(cluster.name())) => 1,
             _ => 2,
         };
-        let is_ready = !is_unreachable
-            && (cluster.sched.is_ready(record) || (unready && !record.state.is_over()));
+        let is_ready = cluster.sched.is_ready(record) || (unready && !record.state.is_over());
         let is_terminating = !is_unreachable && drains && cluster.sched.is_terminating(record);
-        Backend { slot: record.slot, distance, ..Backend::new(ip, is_ready) }
+        Backend { slot: record.slot, distance, ..Backend::new(ip, is_ready && !is_unreachable) }
+            .with(Condition::Unattended, is_ready && is_unreachable)
             .with(Condition::Terminating, is_terminating)
             .with(Condition::Running, cluster.sched.is_running(record))
             .with(Condition::Primary, record.primary)
