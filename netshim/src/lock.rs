@@ -37,7 +37,9 @@ impl LockTimer {
     fn begin(&mut self) {
         self.locks += 1;
         if self.locks == SAMPLE_EVERY {
-            (self.locks, self.began) = (0, Some(Instant::now()));
+            // A sample includes one reading of the clock, which the other locks do without.
+            let (before, now) = (Instant::now(), Instant::now());
+            (self.locks, self.began) = (0, Some(now + (now - before)));
         }
     }
 

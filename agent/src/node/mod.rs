@@ -530,7 +530,7 @@ impl Handler for Node {
         let exit = self.machine.exit()?;
         self.pump();
         self.cluster.flush();
-        self.network.overlay().renew(wiring::lease::STOPPED_US);
+        self.network.overlay().renew(wiring::lease::stopped_us(self.cluster.gossip()));
         Some(exit)
     }
 }

@@ -84,7 +84,7 @@ impl Entries {
     /// A key's hash, and the number of its hash table. hashbrown uses the lowest and the highest
     /// bits.
     fn locate(&self, direction: Direction, key: Key) -> (u64, usize) {
-        let hash = self.hasher.hash_one(Some(key));
+        let hash = self.hasher.hash_one(key);
         let part = (hash >> 32) as usize & (self.parts - 1);
         (hash, 2 * part + usize::from(direction == Direction::Reply))
     }
@@ -106,7 +106,8 @@ impl Entries {
         for direction in DIRECTIONS {
             let Some(key) = entry.flow.key(direction) else { continue };
             let (hash, table) = self.locate(direction, key);
-            let rehash = |at: &u32| self.hasher.hash_one(self.chunks.key(*at, direction));
+            let rehash =
+                |at: &u32| self.chunks.key(*at, direction).map_or(0, |it| self.hasher.hash_one(it));
             if let Some(table) = self.index.get_mut(table) {
                 table.insert_unique(hash, at, rehash);
             }
@@ -156,7 +157,9 @@ impl Entries {
                 None => drop(found.remove()),
             }
             if to.is_none() && table.capacity() > 8 * table.len() + 16 {
-                let rehash = |at: &u32| self.hasher.hash_one(self.chunks.key(*at, direction));
+                let rehash = |at: &u32| {
+                    self.chunks.key(*at, direction).map_or(0, |it| self.hasher.hash_one(it))
+                };
                 table.shrink_to(2 * table.len(), rehash);
             }
         }

@@ -160,8 +160,13 @@ impl Turns {
     }
 
     /// Works for a few quanta at most. The caller then looks for inputs that have got ready.
-    pub(super) fn round<R: Rng>(&mut self, engine: &mut Engine<R>, io: &mut (impl Ports + Inputs)) {
-        let mut now_ns = io.now_ns();
+    /// Returns the time after the last packet.
+    pub(super) fn round<R: Rng>(
+        &mut self,
+        mut now_ns: u64,
+        engine: &mut Engine<R>,
+        io: &mut (impl Ports + Inputs),
+    ) -> u64 {
         for _ in 0..self.shared.len() {
             let Some(input) = self.shared.pop_front() else { break };
             if !self.take_in(input, &mut now_ns, engine, io) {
@@ -191,6 +196,7 @@ impl Turns {
         if now_ns / 1_000 >= self.spare_used_us + SPARE_US {
             self.spare = Vec::new();
         }
+        now_ns
     }
 
     /// Routes a tenant's next packet. Returns `false` if it has none.

@@ -60,6 +60,8 @@ pub(super) struct Worker {
     busy_since_us: Option<u64>,
     /// When the latest wait has ended.
     woken_us: u64,
+    /// When the latest round has ended.
+    rested_us: u64,
     /// Its inputs may be ready, though it has not waited for them itself.
     is_ready: bool,
 }
@@ -126,8 +128,18 @@ impl Worker {
         mailbox: Arc<Mailbox>,
     ) -> Self {
         let events = Events::with_capacity(EVENTS_MAX);
-        let (busy_since_us, woken_us, is_ready) = (None, 0, true);
-        Self { engine, turns, fds, events, orders, mailbox, busy_since_us, woken_us, is_ready }
+        Self {
+            engine,
+            turns,
+            fds,
+            events,
+            orders,
+            mailbox,
+            busy_since_us: None,
+            woken_us: 0,
+            rested_us: 0,
+            is_ready: true,
+        }
     }
 
     fn run_alone(mut self) {
@@ -145,7 +157,7 @@ impl Worker {
 
     /// Waits for work, but not beyond `deadline_us`, and does one round. Returns `false` to stop.
     fn step(&mut self, deadline_us: Option<u64>, guests: &mut [Option<Worker>]) -> bool {
-        let now_us = self.now_us();
+        let now_us = self.rested_us;
         let deadline_us = self.next_deadline().into_iter().chain(deadline_us).min();
         let timeout = deadline_us.filter(|at_us| *at_us <= now_us).map(|_| Duration::ZERO);
         if let (Some(at_us), None) = (deadline_us, timeout) {
@@ -178,19 +190,20 @@ impl Worker {
                 }
             }
         }
-        (self.is_ready, self.woken_us) = (count == EVENTS_MAX, self.now_us());
+        let now_ns = self.fds.now_ns();
+        (self.is_ready, self.woken_us) = (count == EVENTS_MAX, now_ns / 1_000);
         self.engine.now_us = self.woken_us;
         self.engine.is_fencing = self.woken_us >= self.fds.status.fence_at_us.load(Relaxed);
         if has_orders && !self.run_orders() {
             return false;
         }
-        self.round();
+        self.round(if has_orders { self.fds.now_ns() } else { now_ns });
         true
     }
 
-    fn round(&mut self) {
-        self.turns.round(&mut self.engine, &mut self.fds);
-        let now_us = self.now_us();
+    fn round(&mut self, now_ns: u64) {
+        let now_us = self.turns.round(now_ns, &mut self.engine, &mut self.fds) / 1_000;
+        self.rested_us = now_us;
         if self.engine.next_deadline().is_some_and(|at| at <= now_us) {
             self.engine.timer(now_us, &mut self.fds);
         }
@@ -234,7 +247,7 @@ impl Worker {
         self.fds.is_reading = false;
         let end_us = self.now_us() + DRAIN_US;
         while (self.turns.has_arrivals() || self.engine.has_unsent()) && self.now_us() < end_us {
-            self.round();
+            self.round(self.fds.now_ns());
         }
         self.fds.close();
     }

@@ -11,7 +11,7 @@ use crate::run;
 use crate::test::{Run, Tier};
 
 /// The default tier: fixed seeds, few enough for the unoptimised simulator of the tests' build.
-const SHORT: [(&str, &str); 7] = [
+const SHORT: [(&str, &str); 8] = [
     ("translated", "--translated --start 5000 --seeds 2 --nodes 6 --seconds 10"),
     ("releases", "--releases --start 5000 --seeds 6 --nodes 3 --seconds 30"),
     ("lasting", "--lasting --start 5000 --seeds 4 --nodes 5 --seconds 10"),
@@ -19,14 +19,16 @@ const SHORT: [(&str, &str); 7] = [
     ("volumes", "--volumes --start 5001 --seeds 3"),
     ("replicated", "--replicated --start 5001 --seeds 1"),
     ("racks", "--racks --start 5000 --seeds 2 --nodes 6 --seconds 40"),
+    ("hangs", "--hangs --start 2000 --seeds 2"),
 ];
 
 /// The sets of the full tier whose seeds are fixed.
-const FIXED: [(&str, &str); 6] = [
+const FIXED: [(&str, &str); 7] = [
     ("self-test", "--self-test"),
     ("regressions", "--regressions"),
     ("replicated", "--replicated --start 5000 --seeds 60"),
     ("racks", "--racks --start 5000 --seeds 60"),
+    ("hangs", "--hangs --start 2000 --seeds 150"),
     // Equal seeds give equal traces.
     ("twice", "--start 700 --seeds 10 --twice"),
     // Larger flocks, with enough faults that every kind is required to occur.

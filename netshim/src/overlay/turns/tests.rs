@@ -155,7 +155,7 @@ impl Node {
                 }
             }
             let engine = &mut self.pair.engines[0];
-            self.turns.round(engine, &mut self.kernel);
+            self.turns.round(self.kernel.now_ns(), engine, &mut self.kernel);
             if engine.next_deadline().is_some_and(|at_us| at_us * 1_000 <= self.kernel.now_ns) {
                 engine.timer(self.kernel.now_ns / 1_000, &mut self.kernel);
             }

@@ -3,6 +3,7 @@
 //! The model only watches: it draws nothing and schedules no event, so it changes no seed's trace.
 
 use gossip::{Profile, State, Timing};
+use netshim::overlay::EXIT_AFTER_US;
 use sched::Claim;
 use wiring::lease;
 
@@ -14,8 +15,6 @@ use crate::node::{InjectedBug, Node};
 use crate::options::Fault;
 
 const TIMING: Timing = Timing::of(Profile::Lan);
-/// The overlay exits this long after the last renewal.
-const EXIT_AFTER_US: u64 = 60 * S;
 /// The promise that the exit keeps: no pod has a network under policies that are older.
 const POLICY_AGE_US_MAX: u64 = 60 * S;
 
