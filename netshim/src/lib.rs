@@ -1,8 +1,8 @@
 //! Packets: pod networks, the encrypted overlay and address management.
 //!
 //! Every pod has a network namespace with one L3 TUN; every node has one more, `mesh0`, for itself.
-//! The workers of one process move packets between these TUNs and one UDP port, in the clear between
-//! pods of a node and sealed between nodes.
+//! The workers of one process move packets between these TUNs and one UDP port, in the clear
+//! between pods of a node and sealed between nodes.
 //!
 //! ```text
 //!   pod netns          a worker of the overlay                            another node

@@ -56,7 +56,7 @@ mod turns;
 mod worker;
 
 pub use config::{Config, Gso, Peer, RejectedPeer, workers_for};
-use desired::Desired;
+use desired::DesiredState;
 pub(crate) use engine::fuzz;
 pub use in_process::InProcess;
 pub use links::{LinkPeer, Links, MESSAGE_BYTES_MAX, OnMessage};
@@ -91,9 +91,9 @@ pub struct Overlay {
     public_key: PublicKey,
     workers: u8,
     has_gso: bool,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     /// Until [`Overlay::commit`].
-    waiting: Mutex<Option<Waiting>>,
+    waiting: Mutex<Option<PendingStart>>,
     thread: Mutex<Option<JoinHandle<Option<Process>>>>,
     /// The process ends with this handle.
     owns_process: bool,
@@ -102,15 +102,15 @@ pub struct Overlay {
     conntrack: Mutex<(u32, u32)>,
 }
 
-struct Waiting {
+struct PendingStart {
     supervisor: Supervisor,
     /// The descriptors of an earlier agent's process that this agent has not asked for yet.
     inherited: BTreeMap<Slot, Fds>,
 }
 
 /// What the handle shares with its supervisor thread.
-struct Shared {
-    desired: Mutex<Desired>,
+struct SharedState {
+    desired: Mutex<DesiredState>,
     news: Mutex<Inbox>,
     status: Status,
     waker: OwnedFd,
@@ -147,8 +147,8 @@ impl Inbox {
     }
 }
 
-impl Shared {
-    fn change<T>(&self, change: impl FnOnce(&mut Desired) -> T) -> T {
+impl SharedState {
+    fn change<T>(&self, change: impl FnOnce(&mut DesiredState) -> T) -> T {
         let result = change(&mut lock(&self.desired));
         self.wake();
         result
@@ -193,19 +193,20 @@ impl Overlay {
         status.exit_at_us.store(sys::monotonic_us() + EXIT_AFTER_US, Relaxed);
         let waker = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
         let waker = waker.map_err(io::Error::from).map_err(failed("create an eventfd"))?;
-        let mut desired = Desired::new(own, config.mtu, sys::monotonic_us());
+        let mut desired = DesiredState::new(own, config.mtu, sys::monotonic_us());
         desired.hold(Slot::Status, Fds::from([file.into()]));
         desired.hold(Slot::Sockets, sockets.clone());
         inherited.remove(&Slot::Links).into_iter().for_each(|fds| desired.hold(Slot::Links, fds));
         let (news, is_stopped) = Default::default();
-        let shared = Arc::new(Shared { desired: desired.into(), news, status, waker, is_stopped });
+        let shared =
+            Arc::new(SharedState { desired: desired.into(), news, status, waker, is_stopped });
         Ok(Self {
             local_addr: sockets::address(&sockets).unwrap_or(config.bind),
             public_key: config.static_key.public_key(),
             workers: config.workers,
             has_gso: config.gso == Gso::Auto && sockets::has_gso(&sockets),
             shared: shared.clone(),
-            waiting: Mutex::new(Some(Waiting {
+            waiting: Mutex::new(Some(PendingStart {
                 supervisor: Supervisor {
                     shared,
                     launcher,
@@ -243,7 +244,9 @@ impl Overlay {
     /// # Errors
     /// [`Error::Thread`].
     pub fn commit(&self) -> Result<(), Error> {
-        let Some(Waiting { supervisor, .. }) = lock(&self.waiting).take() else { return Ok(()) };
+        let Some(PendingStart { supervisor, .. }) = lock(&self.waiting).take() else {
+            return Ok(());
+        };
         let thread = std::thread::Builder::new().name("overlay".into()).stack_size(STACK_BYTES);
         let thread = thread.spawn(move || supervisor.run());
         *lock(&self.thread) = Some(thread.map_err(|errno| Error::Thread { op: "start", errno })?);
@@ -425,7 +428,7 @@ impl Overlay {
     /// Waits until the workers have all changes so far, or for some seconds. It is for tests.
     #[doc(hidden)]
     pub fn settle(&self) {
-        let (number, began) = (self.shared.change(Desired::check), Instant::now());
+        let (number, began) = (self.shared.change(DesiredState::check), Instant::now());
         while lock(&self.waiting).is_none()
             && self.shared.status.checks.load(Relaxed) < number
             && began.elapsed().as_secs() < 10

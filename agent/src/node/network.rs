@@ -301,7 +301,7 @@ impl Network {
     /// Lets this agent's tables replace those that the overlay process has from the previous one.
     pub(super) fn commit_overlay(&self, out: &mut Outbox) {
         if let Err(error) = self.overlay.commit() {
-            out.add_condition(Condition::OverlayFailed { error: error.to_string() });
+            set_overlay_failure(Some(error.to_string()), out);
         }
     }
 
@@ -314,11 +314,11 @@ impl Network {
     /// do not reach.
     pub(super) fn check_overlay(&self, out: &mut Outbox) {
         let (exit, failure) = self.overlay.take_failure();
-        if let Some(error) = exit.filter(|_| !out.has_condition(ConditionReason::OverlayFailed)) {
+        let has_failed = out.has_condition(ConditionReason::OverlayUpdateFailed);
+        if let Some(error) = exit.filter(|_| !has_failed) {
             out.event("network", Event::OverlayRestarted { error });
         }
-        let failure = failure.map(|error| Condition::OverlayFailed { error });
-        out.replace_conditions(&[ConditionReason::OverlayFailed], Vec::from_iter(failure));
+        set_overlay_failure(failure, out);
         match path_mtu_condition(&self.overlay.narrow_paths()) {
             Some(condition) => {
                 out.set_condition(&condition);
@@ -326,6 +326,20 @@ impl Network {
             None => out.clear_condition(ConditionReason::PathMtuTooSmall),
         }
     }
+}
+
+/// One process has the peers, services and policies, so their conditions hold together.
+fn set_overlay_failure(error: Option<String>, out: &mut Outbox) {
+    use ConditionReason::{NetworkPolicyFailed, OverlayUpdateFailed, ServiceUpdateFailed};
+    let conditions = error.into_iter().flat_map(|error| {
+        [
+            Condition::OverlayUpdateFailed { error: error.clone() },
+            Condition::ServiceUpdateFailed { error: error.clone() },
+            Condition::NetworkPolicyFailed { error },
+        ]
+    });
+    let reasons = [OverlayUpdateFailed, ServiceUpdateFailed, NetworkPolicyFailed];
+    out.replace_conditions(&reasons, Vec::from_iter(conditions));
 }
 
 /// Opens the overlay with the node's certified key.

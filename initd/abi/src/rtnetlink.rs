@@ -100,7 +100,7 @@ impl Rtnetlink {
         self.execute(request)
     }
 
-    /// Lets a link send without a queueing discipline. It fails if the link has any but the default.
+    /// Lets a link send without a queueing discipline. Fails if it has any but the default.
     pub fn qdisc_add_noqueue(&mut self, index: u32) -> io::Result<()> {
         let mut request = Request::new(RTM_NEWQDISC, NLM_F_CREATE | NLM_F_EXCL);
         // A `tcmsg`: the family, the link, the handle, the parent, and a field for filters.

@@ -16,9 +16,9 @@ use crate::streams::Stream;
 /// write is not copied.
 const BATCH_BYTES_MAX: usize = 16 << 10;
 
-/// A stream whose small writes are sent by [`Batched::drive`], and not by a flush.
+/// A stream whose small writes are sent by [`BatchWriter::drive`], and not by a flush.
 #[derive(Clone)]
-pub(crate) struct Batched(Arc<Mutex<Batch>>);
+pub(crate) struct BatchWriter(Arc<Mutex<Batch>>);
 
 struct Batch {
     stream: Stream,
@@ -39,7 +39,7 @@ impl Batch {
     }
 }
 
-impl Batched {
+impl BatchWriter {
     pub(crate) fn new(stream: Stream) -> Self {
         Self(Arc::new(Mutex::new(Batch { stream, unsent: Vec::new() })))
     }
@@ -67,7 +67,7 @@ impl Batched {
     }
 }
 
-impl AsyncRead for Batched {
+impl AsyncRead for BatchWriter {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -77,7 +77,7 @@ impl AsyncRead for Batched {
     }
 }
 
-impl AsyncWrite for Batched {
+impl AsyncWrite for BatchWriter {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn flushed_frames_are_sent_together_at_the_end_of_the_poll() {
         let (near, mut far) = duplex(64);
-        let batched = Batched::new(Stream::to_replica(near));
+        let batched = BatchWriter::new(Stream::to_replica(near));
         let (mut writer, cx) = (batched.clone(), &mut Context::from_waker(Waker::noop()));
         let connection = pin!(async {
             for frame in [b"one", b"two"] {
@@ -148,7 +148,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_reader_gets_all_bytes_in_order_and_bounds_the_batch() {
         let (near, mut far) = duplex(1000);
-        let batched = Batched::new(Stream::to_replica(near));
+        let batched = BatchWriter::new(Stream::to_replica(near));
         let frames = [9, 16_000, 400, BATCH_BYTES_MAX, 1, 40_000, 7];
         let frames = frames.map(|length| vec![length as u8; length]);
         let mut writer = batched.clone();

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 
 use crate::admission::Permit;
-use crate::batch::Batched;
+use crate::batch::BatchWriter;
 use crate::head_timer::HeadTimer;
 use crate::server::ProcessState;
 use crate::streams::Stream;
@@ -204,7 +204,7 @@ async fn serve_http2(io: Stream, client: Arc<Client>, client_timeout: Duration) 
         .max_header_list_size(HEAD_BYTES_MAX as u32);
     let (mut retiring, own) = (client.server.retiring.clone(), client.clone());
     let service = service_fn(move |request| request::serve(own.clone(), request));
-    let batched = Batched::new(io);
+    let batched = BatchWriter::new(io);
     let io = TokioIo::new(Stream::batched(batched.clone()));
     let mut connection = pin!(http.serve_connection(io, service));
     tokio::select! {

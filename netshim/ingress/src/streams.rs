@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 
-use crate::batch::Batched;
+use crate::batch::BatchWriter;
 use crate::read_waker::ReadWaker;
 
 /// How long the rest of an upload is read and dropped: in total, and while nothing arrives.
@@ -54,7 +54,7 @@ impl Stream {
         Self::new(Box::pin(inner), Peer::Indirect)
     }
 
-    pub(crate) fn batched(inner: Batched) -> Self {
+    pub(crate) fn batched(inner: BatchWriter) -> Self {
         Self::new(Box::pin(inner), Peer::Indirect)
     }
 

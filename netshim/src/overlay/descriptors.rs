@@ -211,7 +211,7 @@ impl Descriptors {
     fn read_tun(&self, from: End, buffer: &mut [u8]) -> Option<(usize, Origin)> {
         let queue = self.queue(from).filter(|queue| queue.is_own)?;
         let fd = queue.fd()?;
-        // WouldBlock, or the interface is gone (EBADFD) or down (EIO): epoll tells when that changes.
+        // WouldBlock, or the interface is gone (EBADFD) or down (EIO): epoll tells of a change.
         let len =
             retry_on_intr(|| rustix::io::read(fd, &mut *buffer)).ok().filter(|len| *len > 0)?;
         Some((len, Origin::Tun { from, has_header: queue.device.offload }))

@@ -21,7 +21,7 @@ const QUEUE_MAX: usize = 1_024;
 /// A command and its descriptors.
 pub(super) type Message = (Command, Option<Fds>);
 
-pub(super) struct Desired {
+pub(super) struct DesiredState {
     pub(super) own: OwnPrefixes,
     pub(super) peers: Arc<[Peer]>,
     /// The MTU of new pods.
@@ -42,7 +42,7 @@ pub(super) struct Desired {
     queue: Option<Vec<Message>>,
 }
 
-impl Desired {
+impl DesiredState {
     pub(super) fn new(own: OwnPrefixes, mtu: u16, checks: u64) -> Self {
         let (peers, pods, rules, services, directory, resolvers, held) = Default::default();
         let (conntrack_max, sites, links, queue) = (None, None, None, None);
@@ -83,7 +83,7 @@ impl Desired {
         self.checks
     }
 
-    /// The next [`Desired::take`] returns everything.
+    /// The next [`DesiredState::take`] returns everything.
     pub(super) fn resend(&mut self) {
         self.queue = None;
     }

@@ -21,7 +21,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::desired::Message;
 use super::protocol::{self, Command, Fds, News, REPLY_BYTES_MAX, Reply, Request, Slot};
-use super::{Config, PathSignal, Shared};
+use super::{Config, PathSignal, SharedState};
 use crate::lock::lock;
 use crate::session::PEERS_MAX;
 use crate::sys;
@@ -114,7 +114,7 @@ impl Process {
 }
 
 pub(super) struct Supervisor {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedState>,
     pub(super) launcher: Box<dyn Launcher>,
     /// What a process of this build and these settings answers with.
     pub(super) id: String,

@@ -1,5 +1,5 @@
-//! The anti-replay window: a ring of words as in RFC 6479. Each word also holds its own position, so
-//! that one atomic operation changes it and workers need no lock.
+//! The anti-replay window: a ring of words as in RFC 6479. Each word also holds its own position,
+//! so that one atomic operation changes it and workers need no lock.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -7,9 +7,9 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd as _, OwnedFd};
 use super::{check, setsockopt};
 use crate::session::LANES_PER_WORKER;
 
-/// Chooses a socket of a `SO_REUSEPORT` group (socket(7)): the sender's worker, plus the peer's bits
-/// in the session's index times the sender's number of workers. So a flow has the same worker on two
-/// equal nodes, and the flows of smaller nodes are spread.
+/// Chooses a socket of a `SO_REUSEPORT` group (socket(7)): the sender's worker, plus the peer's
+/// bits in the session's index times the sender's number of workers. So a flow has the same worker
+/// on two equal nodes, and the flows of smaller nodes are spread.
 pub(crate) fn steer_datagrams(socket: &impl AsRawFd, sockets: u32) -> io::Result<()> {
     use libc::{BPF_ABS, BPF_ADD, BPF_ALU, BPF_AND, BPF_B, BPF_LD, BPF_MISC, BPF_MOD, BPF_RET};
     // linux/filter.h.

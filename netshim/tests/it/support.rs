@@ -296,7 +296,7 @@ impl Node {
         let file = self.flows.as_ref().map(|file| file.try_clone().unwrap());
         let flows = move || file.as_ref().map(|file| file.try_clone().unwrap());
         self.overlay = Some(self.space.run(move || {
-            // A child that another test has forked holds the last overlay's descriptors for a moment.
+            // A child that another test has forked briefly holds the last overlay's descriptors.
             let overlay = eventually_ok(|| Overlay::spawn(config.clone(), flows()));
             overlay.set_host(eventually_ok(|| podnet::host(&host))).unwrap();
             overlay.settle();

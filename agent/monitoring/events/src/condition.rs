@@ -308,9 +308,15 @@ Condition, ConditionReason, Impact;
         = "cannot start monitoring the host firewall: {error}; changes by other programs are not \
            repaired; restart the agent";
     /// The process that carries the pods' packets cannot be started. Clears when one runs.
-    OverlayFailed: Failure { error: String }
+    OverlayUpdateFailed: Failure { error: String }
         = "the overlay process is not running: {error}; pods on this node have no network; see \
            `quelea node logs`";
+    /// It comes and goes with `OverlayUpdateFailed`.
+    ServiceUpdateFailed: Failure { error: String }
+        = "cannot update the service routing table: {error}; see `quelea node logs`";
+    /// It comes and goes with `OverlayUpdateFailed`.
+    NetworkPolicyFailed: Failure { error: String }
+        = "cannot apply network policies: {error}; see `quelea node logs`";
     /// Pods on the node cannot resolve names.
     DnsFailed: Failure { error: String }
         = "cannot start the DNS server for pods: {error}; pods on this node cannot resolve names; \

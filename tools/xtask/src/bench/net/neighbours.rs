@@ -215,8 +215,8 @@ fn handshakes(lab: &Lab, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Connections from one pod to a service address that are open at once, and the overlay's memory for
-/// them, with the table's file.
+/// Connections from one pod to a service address that are open at once, and the overlay's memory
+/// for them, with the table's file.
 fn open_connections(lab: &Lab, report: &mut Report) -> Result<()> {
     let memory_bytes = || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", lab.overlays[0]))?;
