@@ -13,7 +13,7 @@ use sched::spec::is_cap_without_effect;
 use crate::depends::Parts;
 use crate::load::{Project, is_true};
 use crate::networks::Networks;
-use crate::note::{Notes, Weight};
+use crate::note::{Notes, Weight, refusal};
 use crate::ports::free::FreePorts;
 use crate::routes::Routes;
 use crate::service::{self, Scope};
@@ -21,7 +21,7 @@ use crate::volumes::Volumes;
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{At, Key, Node};
 use crate::{App, Build, Conversion, Error, Files, PullPolicy, Request, ValueObject};
-use crate::{deployed, host_access};
+use crate::{deployed, host_access, schema};
 
 /// Services of one project.
 const SERVICES_MAX: usize = 500;
@@ -82,6 +82,10 @@ pub(crate) fn translate(
     let mut notes = Notes::default();
     crate::health::of_image::inherit(request, &mut project, &mut notes);
     shared_tmpfs::rewrite(request, &mut project, &mut notes);
+    schema::compose::for_each(request, &project, &mut notes, |it, form, node| {
+        it.check(form, node)
+    })?;
+    notes.refuse_invalid(&request.force)?;
     let parts = Parts::new(&project)?;
     let volumes = Volumes::new(files, request, &project, &parts, &mut notes)?;
     let mut values = Vec::new();
@@ -113,6 +117,10 @@ pub(crate) fn translate(
     apps.extend(cx.aliases(&apps)?);
     cx.check_unique_names(&apps)?;
     cx.declared_networks()?;
+    schema::compose::for_each(request, &project, &mut cx.notes, |checker, _, node| {
+        checker.check_reads(node);
+        Ok(())
+    })?;
     cx.project_notes();
     if deployed::has_all(&request.flock, &apps) {
         cx.notes.accept_unenforced();
@@ -147,18 +155,6 @@ pub(crate) fn translate(
         shares,
         notes,
     })
-}
-
-pub(crate) fn refusal(refused: &[crate::Note]) -> Error {
-    let lines: Vec<String> = refused.iter().map(|note| format!("{}: {note}", note.at)).collect();
-    let mut words: Vec<&str> = refused.iter().filter_map(|note| note.force).collect();
-    words.sort_unstable();
-    words.dedup();
-    let force: Vec<String> = words.iter().map(|word| format!("--force {word}")).collect();
-    let message = format!("this file would behave differently on Quelea:\n{}", lines.join("\n"));
-    let named = refused.iter().zip(lines).filter_map(|(note, line)| Some((note.force?, line)));
-    Error { differences: named.collect(), ..Error::new(message) }
-        .help(format!("change the file, or accept these differences with {}", force.join(" ")))
 }
 
 /// Validates a document as a spec and returns it as an app.

@@ -192,7 +192,7 @@ fn waits(
     let entries = service.get("depends_on").map(Node::entries).unwrap_or_default();
     for (other, how) in entries {
         if !project.services().iter().any(|(key, _)| key.name == other.name) {
-            if how.text_at("required").as_deref() == Some("false") {
+            if how.text_at("required").and_then(|it| crate::scalar::truth(&it)) == Some(false) {
                 how.consume();
                 continue;
             }

@@ -117,7 +117,8 @@ impl Requests<'_> {
 
     /// A missing count means all devices, as in Compose.
     fn add_count(&mut self, kind: &str, count: Option<&Node>, at: &At) -> Result<(), Error> {
-        match count.filter(|count| !matches!(count.scalar().as_deref(), Some("all" | "-1"))) {
+        let is_all = |text: String| text == "-1" || text.eq_ignore_ascii_case("all");
+        match count.filter(|count| !count.scalar().is_some_and(is_all)) {
             Some(count) => self.add(kind, number(count)?),
             None => self.add_all(kind, at),
         }

@@ -15,10 +15,12 @@ mod pod;
 mod policies;
 mod pool;
 mod projected;
+pub(crate) mod quantity;
 mod routes;
 mod security;
 mod service;
 pub(crate) mod stored;
+mod validation;
 
 use std::path::PathBuf;
 
@@ -161,6 +163,7 @@ pub(crate) fn translate(
         objects.into_iter().zip(files).filter(is_installed).unzip();
     let earlier = stored::parse(request)?;
     objects.extend(request.stored.iter().zip(&earlier).map(stored::object));
+    validation::check(request, &objects, &mut notes)?;
     let mut cx = Cx {
         request,
         notes,
@@ -195,6 +198,7 @@ pub(crate) fn translate(
         done.push(checked(&key, document)?);
     }
     done.append(&mut names);
+    validation::check_reads(request, &objects, &mut cx.notes);
     cx.note_unread(&objects);
     if crate::deployed::has_all(&request.flock, &done) {
         cx.notes.accept_unenforced();
@@ -217,7 +221,7 @@ pub(crate) fn translate(
         list.retain(|note| !stored::is_known(note, request));
     }
     if !refused.is_empty() && !documents.is_empty() {
-        return Err(app::refusal(&refused));
+        return Err(crate::note::refusal(&refused));
     }
     Ok(Conversion {
         namespace,
@@ -280,11 +284,7 @@ impl<'a> Cx<'a> {
         document.top.set("app", format!("{}/{}", object.namespace, app::name(&object.name)));
         match object.kind.as_str() {
             "Deployment" | "ReplicaSet" | "StatefulSet" => {
-                if let Some(count) = spec
-                    .get("replicas")
-                    .and_then(Node::scalar)
-                    .and_then(|text| text.parse::<u64>().ok())
-                {
+                if let Some(count) = spec.integer_at::<u64>("replicas") {
                     document.top.set("replicas", count);
                 }
                 self.strategy(object, spec, &mut document);
@@ -294,14 +294,13 @@ impl<'a> Cx<'a> {
             }
             "Job" => {
                 document.top.set("kind", "job");
-                self.job(spec, &mut document)?;
+                job(spec, &mut document);
             }
             "CronJob" => {
                 document.top.set("kind", "cron");
                 self.cron(object, spec, &mut document)?;
-                let job = spec.get("jobTemplate").and_then(|template| template.get("spec"));
-                if let Some(job) = job {
-                    self.job(job, &mut document)?;
+                if let Some(spec) = spec.at_path("jobTemplate.spec") {
+                    job(spec, &mut document);
                 }
             }
             "Pod" if hooks::is_job(object) => document.top.set("kind", "job"),
@@ -393,24 +392,6 @@ impl<'a> Cx<'a> {
         }
     }
 
-    fn job(&mut self, spec: &Node, document: &mut Document) -> Result<(), Error> {
-        let keys = [
-            ("completions", "completions"),
-            ("parallelism", "parallelism"),
-            ("backoffLimit", "retries"),
-        ];
-        for (theirs, ours) in keys {
-            let is_cron = document.top.get("kind") == Some(&"cron".into());
-            if let Some(value) = spec.get(theirs).filter(|_| !is_cron || ours == "retries") {
-                document.top.set(ours, crate::service::number(value)?);
-            }
-        }
-        if let Some(seconds) = spec.get("activeDeadlineSeconds").and_then(Node::scalar) {
-            document.top.set("deadline", format!("{seconds}s"));
-        }
-        Ok(())
-    }
-
     fn cron(
         &mut self,
         object: &Object<'_>,
@@ -424,7 +405,7 @@ impl<'a> Cx<'a> {
         if let Some(zone) = text("timeZone") {
             document.top.set("zone", zone);
         }
-        if let Some(seconds) = text("startingDeadlineSeconds") {
+        if let Some(seconds) = spec.integer_at::<u64>("startingDeadlineSeconds") {
             document.top.set("catch_up", format!("{seconds}s"));
         }
         match text("concurrencyPolicy").as_deref() {
@@ -481,6 +462,23 @@ impl<'a> Cx<'a> {
         let (namespace, name) = (namespace.to_owned(), format!("{map}.{key}"));
         let value = ValueObject { is_secret, namespace, name, bytes, source };
         Some(values::add(&mut self.values, value))
+    }
+}
+
+fn job(spec: &Node, document: &mut Document) {
+    let keys = [
+        ("completions", "completions"),
+        ("parallelism", "parallelism"),
+        ("backoffLimit", "retries"),
+    ];
+    let is_cron = document.top.text("kind") == Some("cron");
+    for (theirs, ours) in keys.into_iter().filter(|(_, ours)| !is_cron || *ours == "retries") {
+        if let Some(count) = spec.integer_at::<u64>(theirs) {
+            document.top.set(ours, count);
+        }
+    }
+    if let Some(seconds) = spec.integer_at::<u64>("activeDeadlineSeconds") {
+        document.top.set("deadline", format!("{seconds}s"));
     }
 }
 

@@ -5,16 +5,17 @@
 //! key without an equivalent becomes a [`Note`], so nothing is dropped silently.
 //!
 //! The stages, one module each: `yaml` → `vars` (interpolation), `canonical` (short forms written
-//! out), `merge`, `load` (settings, includes, `extends`, profiles) → `volumes` (the volume behind
-//! each mount) → `app` (a service as a spec) → `write` (TOML as a person would write it).
-//! Objects of Kubernetes go from `yaml` to `kube` and `write`. At the end, `unread` reports the
-//! keys that no stage has consumed.
+//! out), `merge`, `load` (settings, includes, `extends`, profiles) → `schema` (the form of each
+//! value) → `volumes` (the volume behind each mount) → `app` (a service as a spec) → `write` (TOML
+//! as a person would write it). Objects of Kubernetes go from `yaml` to `schema`, `kube` and
+//! `write`. At the end, `unread` reports the keys that no stage has consumed.
 //!
 //! The example `differential` compares the results with those of `docker compose config`.
 
 mod allow;
 mod app;
 mod canonical;
+mod clip;
 mod defaults;
 mod depends;
 mod deploy;
@@ -37,6 +38,7 @@ mod note;
 mod ports;
 mod routes;
 mod scalar;
+mod schema;
 mod service;
 mod shape;
 mod shares;
@@ -66,6 +68,8 @@ pub use values::value_bytes_max;
 pub use volume_name::keep_or_encode as volume_name;
 pub use yaml::{At, FILE_BYTES_MAX};
 
+/// A longer message or hint of an [`Error`] loses its middle.
+const MESSAGE_BYTES_MAX: usize = 1500;
 /// The hint for unexpanded template braces.
 pub(crate) const TEMPLATE: &str = "`{{ }}` suggests an unrendered template; render it first, for \
                                    example with `helm template`, and pass the output";
@@ -261,7 +265,8 @@ pub struct Error {
 impl Error {
     /// An error without a place in a file.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { at: None, message: message.into(), help: None, differences: Box::default() }
+        let message = clip::clipped(&message.into(), MESSAGE_BYTES_MAX).into_owned();
+        Self { at: None, message, help: None, differences: Box::default() }
     }
 
     pub(crate) fn at(at: &At, message: impl Into<String>) -> Self {
@@ -269,7 +274,7 @@ impl Error {
     }
 
     pub(crate) fn help(self, help: impl Into<String>) -> Self {
-        Self { help: Some(help.into()), ..self }
+        Self { help: Some(clip::clipped(&help.into(), MESSAGE_BYTES_MAX).into_owned()), ..self }
     }
 }
 

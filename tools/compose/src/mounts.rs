@@ -214,7 +214,7 @@ impl Reader<'_, '_> {
         let from = match text("type").as_deref() {
             Some("tmpfs") => {
                 let size = item.text_at("tmpfs.size").map(|size| format!("size={size}"));
-                let mode = item.text_at("tmpfs.mode").and_then(|mode| mode.parse::<u32>().ok());
+                let mode = item.integer_at::<u32>("tmpfs.mode");
                 let mode = mode.map(|mode| format!("mode={mode:04o}"));
                 Some(From::Tmpfs { options: [size, mode].map(Option::unwrap_or_default).join(",") })
             }

@@ -1,8 +1,47 @@
 //! Plain YAML scalars as programs get them from Docker Compose, which parses numbers, dates and
 //! booleans and formats them again.
 
+use std::borrow::Cow;
+
 use base64::Engine as _;
 use base64::engine::{GeneralPurpose, general_purpose};
+
+use crate::schema::Dialect;
+
+/// The type of a scalar.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Type {
+    String,
+    Number,
+    Boolean,
+}
+
+/// The type of a plain scalar, and its [`written`] text. Kubernetes has the booleans of YAML 1.1.
+pub(crate) fn typed(text: &str, dialect: Dialect) -> (Type, Cow<'_, str>) {
+    const OLD: &str = "y Y yes Yes YES n N no No NO on On ON off Off OFF";
+    if matches!(text, "true" | "True" | "TRUE" | "false" | "False" | "FALSE")
+        || (dialect == Dialect::Kubernetes
+            && text.len() <= 3
+            && truth(text).is_some()
+            && OLD.split(' ').any(|word| word == text))
+    {
+        return (Type::Boolean, written(text).into());
+    }
+    match starts_as_number(text).then(|| integer(text).or_else(|| float(text))).flatten() {
+        Some(number) => (Type::Number, number.into()),
+        None => (Type::String, text.into()),
+    }
+}
+
+fn starts_as_number(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.'))
+}
+
+/// A scalar of the type number may also have an exponent, as in `1e+06`.
+pub(crate) fn whole_number(text: &str, kind: Type) -> Option<i64> {
+    let is_whole = |it: &f64| kind == Type::Number && it.fract() == 0.0 && it.abs() < 1e18;
+    text.parse().ok().or_else(|| text.parse().ok().filter(is_whole).map(|number| number as i64))
+}
 
 /// The text that a program gets for a plain scalar: `0644` is `420`, `1.10` is `1.1`, and `no`
 /// stays `no`.
@@ -13,7 +52,7 @@ pub(crate) fn written(text: &str) -> String {
         "-0" => return "-0".into(),
         _ => {}
     }
-    if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
+    if !starts_as_number(text) {
         return text.to_owned();
     }
     integer(text).or_else(|| float(text)).or_else(|| date(text)).unwrap_or_else(|| text.to_owned())

@@ -245,9 +245,9 @@ fn other(
         "cpus" => table.set("cpu_max", float(value)?),
         "cpu_count" => table.set("cpu_max", float(value)?),
         "cpu_quota" => {
-            let period = scope.node.get("cpu_period").and_then(Node::scalar);
-            let period: f64 = period.and_then(|text| text.parse().ok()).unwrap_or(100_000.0);
-            if let Ok(quota) = text.parse::<f64>() {
+            let period = scope.node.integer_at::<i64>("cpu_period").filter(|period| *period > 0);
+            let period = period.unwrap_or(100_000) as f64;
+            if let Some(quota) = value.parsed(|text| text.parse::<f64>().ok()) {
                 table.set("cpu_max", Toml::Float((quota / period * 1000.0).round() / 1000.0));
             }
         }
@@ -261,14 +261,14 @@ fn other(
             "this Windows-only key is not supported; use `cpus`",
         ),
         "cpu_shares" => {
-            if let Ok(shares) = text.parse::<f64>() {
+            if let Some(shares) = value.parsed(|text| text.parse::<f64>().ok()) {
                 table.set("cpu", Toml::Float((shares / 1024.0 * 1000.0).round().max(1.0) / 1000.0));
             }
         }
         "cpuset" => table.set("cpuset", text),
         "pids_limit" => {
-            if let Some(pids) = text.parse::<u64>().ok().filter(|pids| *pids > 0) {
-                table.set("pids", pids);
+            if let Some(pids) = value.integer::<i64>().filter(|pids| *pids > 0) {
+                table.set("pids", pids.unsigned_abs());
             }
         }
         "oom_score_adj" => oom_score_adj(cx, service, value, table)?,
@@ -340,7 +340,10 @@ fn stop(table: &mut Table, key: &str, value: &str) {
 
 pub(crate) fn number(node: &Node) -> Result<u64, Error> {
     let text = node.scalar().unwrap_or_default();
-    text.parse().map_err(|_| Error::at(&node.at, format!("`{text}` is not a valid number")))
+    let number = text.parse().ok().or_else(|| node.integer());
+    number.ok_or_else(|| {
+        Error::at(&node.at, format!("expected a whole number of 0 or more, found `{text}`"))
+    })
 }
 
 pub(crate) fn float(node: &Node) -> Result<Toml, Error> {
@@ -355,23 +358,25 @@ pub(crate) fn float(node: &Node) -> Result<Toml, Error> {
 /// A size as Docker reads it, all units powers of two, in a unit of specs.
 pub(crate) fn size(node: &Node) -> Result<String, Error> {
     let text = node.scalar().unwrap_or_default();
-    let wrong = || {
+    bytes(&text).map(shown_size).ok_or_else(|| {
         let error = Error::at(&node.at, format!("`{text}` is not a valid size"));
         error.help("sizes are written 512m, 1.5g or 64kb")
-    };
-    let unit_at = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (digits, unit) = text.split_at(unit_at);
-    let unit = unit.trim().to_ascii_lowercase();
-    let shift = match unit.trim_end_matches("ib").trim_end_matches('b') {
+    })
+}
+
+pub(crate) fn bytes(text: &str) -> Option<u64> {
+    let (digits, unit) = text.split_at(text.rfind(|c: char| c.is_ascii_digit() || c == '.')? + 1);
+    let shift = match unit.trim().to_ascii_lowercase().trim_end_matches("ib").trim_end_matches('b')
+    {
         "" => 0,
         "k" => 10,
         "m" => 20,
         "g" => 30,
         "t" => 40,
-        _ => return Err(wrong()),
+        _ => return None,
     };
-    let number: f64 = digits.parse().map_err(|_| wrong())?;
-    Ok(shown_size((number * (1_u64 << shift) as f64) as u64))
+    let number = digits.parse().ok().filter(|number: &f64| *number >= 0.0)?;
+    Some((number * (1_u64 << shift) as f64) as u64)
 }
 
 fn shown_size(bytes: u64) -> String {
@@ -538,6 +543,7 @@ fn logging(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
     }
     let option = |key: &str| value.get("options").and_then(|options| options.get(key));
     let mut log = Table::default();
+    // `schema` has noted an invalid value.
     if let Some(bytes) = option("max-size").and_then(|node| size(node).ok()) {
         log.set("size", bytes);
     }

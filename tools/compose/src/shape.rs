@@ -1,6 +1,7 @@
 //! Checks the type of each key. A list in place of a map would otherwise be read as empty.
 
 use crate::Error;
+use crate::schema::ENTRIES_MAX;
 use crate::yaml::{Key, Node, Value};
 
 const TOP: [&str; 9] = [
@@ -75,10 +76,6 @@ const TEXTS: [&str; 27] = [
     "user",
     "working_dir",
 ];
-
-/// Entries of one key of a service. A spec takes far fewer, but refuses them only after a
-/// translation that compares each with all others.
-const ENTRIES_MAX: usize = 2000;
 
 /// Checks the lengths of a merged service's lists and maps.
 pub(crate) fn check_lengths(service: &Node) -> Result<(), Error> {

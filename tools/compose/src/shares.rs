@@ -39,7 +39,7 @@ impl fmt::Debug for Share {
 }
 
 pub(crate) fn has_chap(iscsi: &Node) -> bool {
-    iscsi.text_at("chapAuthSession").as_deref() == Some("true")
+    crate::load::is_true(iscsi, "chapAuthSession")
 }
 
 fn server(host: &str, port: Option<&str>) -> String {
@@ -152,8 +152,7 @@ impl Share {
         }
         if let Some(iscsi) = source.get("iscsi") {
             let chap = |name| key(iscsi.get("secretRef").filter(|_| has_chap(iscsi))?, name);
-            let path =
-                format!("{}/{}", iscsi.text_at("iqn")?, iscsi.text_at("lun")?.parse::<u16>().ok()?);
+            let path = format!("{}/{}", iscsi.text_at("iqn")?, iscsi.integer_at::<u16>("lun")?);
             return Some(Self {
                 servers: vec![iscsi.text_at("targetPortal")?],
                 user: chap("node.session.auth.username").unwrap_or_default(),

@@ -5,6 +5,7 @@ mod claims;
 mod disruption;
 mod edits;
 mod fields;
+mod invalid;
 mod isolation;
 mod manifests;
 mod meaning;
@@ -492,7 +493,7 @@ fn errors_have_a_position_and_a_hint() {
         ("  a:\n\timage: i\n", &["compose.yaml:3:", "tabs"]),
         ("  a:\n    image: {{ .Values.image }}\n", &["helm template"]),
         ("  a: { image: i, ports: [\"80:x\"] }\n", &["`80:x` is not a valid port"]),
-        ("  a: { image: i, mem_limit: lots }\n", &["`lots` is not a valid size"]),
+        ("  a: { image: i, mem_limit: lots }\n", &["mem_limit (a): expected a size", "`lots`"]),
         ("  a: { command: x }\n", &["neither `image` nor `build`"]),
         ("  a: { image: i, env_file: none.env }\n", &["/shop/none.env does not exist"]),
         ("  a: text\n", &["not a map"]),

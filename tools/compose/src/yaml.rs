@@ -10,6 +10,7 @@ use compact::{BTreeMap, BTreeSet};
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError};
 
 use crate::Error;
+use crate::scalar::Type;
 
 /// The size limit of a file. A chart with its resource definitions has several megabytes.
 pub const FILE_BYTES_MAX: usize = 32 << 20;
@@ -43,8 +44,20 @@ pub(crate) struct Node {
     pub(crate) at: At,
     pub(crate) value: Value,
     pub(crate) merge: Merge,
-    /// Set by reading a scalar, or by [`Node::consume`]. `unread` reports the other nodes.
-    is_consumed: Cell<bool>,
+    marks: Cell<Marks>,
+}
+
+/// What the stages have done with a node. `unread` reports one that is neither read nor consumed.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Marks {
+    pub(crate) is_read: bool,
+    pub(crate) is_consumed: bool,
+    /// `schema` has a form for it.
+    pub(crate) is_checked: bool,
+    /// `schema` has found it invalid.
+    pub(crate) is_reported: bool,
+    /// A typed reader has failed on it.
+    pub(crate) is_unreadable: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -77,7 +90,7 @@ pub(crate) enum Merge {
 
 impl Node {
     pub(crate) fn new(at: &At, value: Value) -> Self {
-        Self { at: at.clone(), value, merge: Merge::Deep, is_consumed: Cell::new(false) }
+        Self { at: at.clone(), value, merge: Merge::Deep, marks: Cell::default() }
     }
 
     pub(crate) fn text(at: &At, text: impl Into<String>) -> Self {
@@ -97,16 +110,47 @@ impl Node {
     pub(crate) fn literal(&self) -> Option<&str> {
         match &self.value {
             Value::Plain(text) | Value::Text(text) => {
-                self.consume();
+                self.marks.set(Marks { is_read: true, ..self.marks() });
                 Some(text)
             }
             _ => None,
         }
     }
 
+    /// A scalar as a value of a type. `schema` reports a failure, so the caller may go on as if the
+    /// field were not set.
+    pub(crate) fn parsed<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+        let value = parse(&self.scalar().filter(|text| !text.is_empty())?);
+        if value.is_none() {
+            self.marks.set(Marks { is_unreadable: true, ..self.marks() });
+        }
+        value
+    }
+
+    pub(crate) fn integer<T: TryFrom<i64>>(&self) -> Option<T> {
+        let kind = if matches!(self.value, Value::Plain(_)) { Type::Number } else { Type::String };
+        self.parsed(|text| crate::scalar::whole_number(text, kind)?.try_into().ok())
+    }
+
+    pub(crate) fn integer_at<T: TryFrom<i64>>(&self, path: &str) -> Option<T> {
+        self.at_path(path)?.integer()
+    }
+
+    pub(crate) fn marks(&self) -> Marks {
+        self.marks.get()
+    }
+
+    pub(crate) fn mark_checked(&self) {
+        self.marks.set(Marks { is_checked: true, ..self.marks() });
+    }
+
+    pub(crate) fn mark_reported(&self) {
+        self.marks.set(Marks { is_reported: true, is_consumed: true, ..self.marks() });
+    }
+
     /// Marks the node and all below it as dealt with, for example by a note on the whole.
     pub(crate) fn consume(&self) {
-        self.is_consumed.set(true);
+        self.marks.set(Marks { is_consumed: true, ..self.marks() });
     }
 
     pub(crate) fn consume_at(&self, path: &str) {
@@ -115,13 +159,13 @@ impl Node {
 
     /// Marks the whole tree as unread.
     pub(crate) fn unconsume(&self) {
-        self.is_consumed.set(false);
+        self.marks.take();
         self.items().iter().for_each(Node::unconsume);
         self.entries().iter().for_each(|(_, node)| node.unconsume());
     }
 
     pub(crate) fn is_consumed(&self) -> bool {
-        self.is_consumed.get()
+        self.marks().is_read || self.marks().is_consumed
     }
 
     pub(crate) fn is_null(&self) -> bool {

@@ -52,10 +52,6 @@ pub(super) fn autoscalers(
     }
 }
 
-fn count(node: &Node, path: &str) -> Option<u64> {
-    node.text_at(path)?.parse().ok()
-}
-
 /// Writes `[scale]` and returns what could not be translated.
 fn apply(autoscaler: &Node, object: &Object<'_>, document: &mut Document) -> Vec<String> {
     // An invalid document is reported when all apps are checked.
@@ -66,8 +62,8 @@ fn apply(autoscaler: &Node, object: &Object<'_>, document: &mut Document) -> Vec
         ];
     }
     let has_host = spec.publish.iter().any(|publish| publish.web.is_some());
-    let min = count(autoscaler, "minReplicas").unwrap_or(1).max(u64::from(!has_host));
-    let max = count(autoscaler, "maxReplicas").unwrap_or(min).max(min).max(1);
+    let min = autoscaler.integer_at::<u64>("minReplicas").unwrap_or(1).max(u64::from(!has_host));
+    let max = autoscaler.integer_at::<u64>("maxReplicas").unwrap_or(min).max(min).max(1);
     document.top.set("replicas", u64::from(spec.replicas).clamp(min, max));
     if spec.has_data() {
         return vec![
@@ -79,7 +75,7 @@ fn apply(autoscaler: &Node, object: &Object<'_>, document: &mut Document) -> Vec
     let (mut targets, mut problems) = (Table::default(), Vec::new());
     let metrics = autoscaler.items_at("metrics");
     if metrics.is_empty() {
-        let percent = count(autoscaler, "targetCPUUtilizationPercentage");
+        let percent = autoscaler.integer_at::<u64>("targetCPUUtilizationPercentage");
         targets.set("cpu", format!("{}%", percent.unwrap_or(CPU_PERCENT_DEFAULT)));
     }
     for metric in metrics {
@@ -100,7 +96,9 @@ fn apply(autoscaler: &Node, object: &Object<'_>, document: &mut Document) -> Vec
     let scale = document.table("scale");
     *scale = Table::default().with("min", min).with("max", max);
     scale.0.extend(targets.0);
-    if let Some(seconds) = count(autoscaler, "behavior.scaleDown.stabilizationWindowSeconds") {
+    if let Some(seconds) =
+        autoscaler.integer_at::<u64>("behavior.scaleDown.stabilizationWindowSeconds")
+    {
         scale.set("down_after", units::show_duration(seconds.clamp(1, 86_400) * 1000));
     }
     problems
@@ -114,7 +112,7 @@ fn target(
 ) -> Result<(&'static str, Toml), MetricError> {
     if let Some(pods) = metric.get("pods") {
         let name = pods.text_at("metric.name").ok_or(MetricError::Unsupported)?;
-        let milli = pods.text_at("target.averageValue").and_then(|text| units::milli(&text));
+        let milli = pods.at_path("target.averageValue").and_then(Node::milli);
         let annotations = texts(object.template().and_then(|t| t.at_path("metadata.annotations")));
         let port = annotations.get("prometheus.io/port").ok_or(MetricError::NoPort)?;
         let path = annotations.get("prometheus.io/path").map_or("/metrics", String::as_str);
@@ -125,13 +123,14 @@ fn target(
         ));
     }
     let resource = metric.get("resource").ok_or(MetricError::Unsupported)?;
-    let utilization = count(resource, "target.averageUtilization")
-        .or_else(|| count(resource, "targetAverageUtilization"));
-    let average = resource.text_at("target.averageValue");
+    let utilization = resource
+        .integer_at::<u64>("target.averageUtilization")
+        .or_else(|| resource.integer_at::<u64>("targetAverageUtilization"));
+    let average = resource.at_path("target.averageValue");
     let share = |part: u64, whole: u64| part.saturating_mul(100).div_ceil(whole.max(1));
     match resource.text_at("name").as_deref() {
         Some("cpu") => {
-            let milli = average.and_then(|text| units::cpu_milli(&text));
+            let milli = average.and_then(Node::milli);
             let percent = utilization.or_else(|| Some(share(milli?, spec.cpu_milli())));
             Ok(("cpu", format!("{}%", percent.ok_or(MetricError::Unsupported)?).into()))
         }
@@ -142,9 +141,7 @@ fn target(
             // Kubernetes' utilization is a share of the request, ours of the limit.
             let bytes = match utilization {
                 Some(percent) => memory_request_bytes(object).saturating_mul(percent) / 100,
-                None => average
-                    .and_then(|text| units::size(&text).ok())
-                    .ok_or(MetricError::Unsupported)?,
+                None => average.and_then(Node::bytes).ok_or(MetricError::Unsupported)?,
             };
             let percent = share(bytes, spec.memory_bytes()).clamp(1, 100);
             Ok(("memory", format!("{percent}%").into()))
@@ -156,8 +153,8 @@ fn target(
 /// The sum of the containers' memory requests; a missing request equals the limit.
 fn memory_request_bytes(object: &Object<'_>) -> u64 {
     let request = |container: &Node| {
-        let text = container.text_at("resources.requests.memory");
-        units::size(&text.or_else(|| container.text_at("resources.limits.memory"))?).ok()
+        let paths = ["resources.requests.memory", "resources.limits.memory"];
+        paths.iter().find_map(|path| container.at_path(path)?.bytes())
     };
     let containers = object.template().map(|t| t.items_at("spec.containers")).unwrap_or_default();
     containers.iter().filter_map(request).fold(0, u64::saturating_add)

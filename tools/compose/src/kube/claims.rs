@@ -29,7 +29,11 @@ pub(super) struct Claims<'a> {
 
 /// The size that a claim asks for.
 pub(super) fn storage(spec: &Node) -> Option<String> {
-    spec.text_at("resources.requests.storage")
+    spec.at_path("resources.requests.storage")?.size()
+}
+
+fn capacity(volume: &Node) -> u64 {
+    volume.at_path("capacity.storage").and_then(Node::bytes).unwrap_or(0)
 }
 
 fn bytes(size: Option<String>) -> u64 {
@@ -58,7 +62,7 @@ fn satisfies(volume: &Object<'_>, claim: &Object<'_>) -> bool {
     text(offer, "claimRef.name").is_empty()
         && text(request, "volumeName").is_empty()
         && text(offer, "storageClassName") == text(request, "storageClassName")
-        && bytes(offer.text_at("capacity.storage")) >= bytes(storage(request))
+        && capacity(offer) >= bytes(storage(request))
         && request.strings_at("accessModes").iter().all(|mode| modes.contains(mode))
         && request.get("selector").is_none_or(|by| placement::matches(by, &texts(labels)))
 }
@@ -81,7 +85,7 @@ impl<'a> Claims<'a> {
             }
         }
         let mut free: Vec<&Object<'_>> = objects.iter().filter(|o| o.kind == VOLUME).collect();
-        free.sort_by_key(|o| (bytes(o.spec().text_at("capacity.storage")), o.name.clone()));
+        free.sort_by_key(|o| (capacity(o.spec()), o.name.clone()));
         for fits in [is_reserved, satisfies] {
             for (key, claim) in &done.claims {
                 if !done.bound.contains_key(key)

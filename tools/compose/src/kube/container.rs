@@ -1,7 +1,7 @@
 //! One container of a pod template.
 
 use compact::BTreeMap;
-use sched::spec::{template, units};
+use sched::spec::template;
 
 use super::environment::{Environment, expanded};
 use super::pod::Source;
@@ -77,9 +77,18 @@ pub(super) fn container(
                 }
                 host_ports(cx, pod, value, document);
             }
-            "readinessProbe" => probe("ready", value, node, table),
-            "livenessProbe" => probe("live", value, node, table),
-            "startupProbe" => probe("start", value, node, table),
+            "readinessProbe" | "livenessProbe" | "startupProbe" => match probe(value, node) {
+                Some(probe) if name == "readinessProbe" => table.set("ready", probe),
+                Some(probe) if name == "livenessProbe" => table.set("live", probe),
+                Some(probe) => table.set("start", probe),
+                None if value.entries().is_empty() => {}
+                None => {
+                    value.consume();
+                    let note = "the probe is left out: it needs `exec`, or `httpGet`, `tcpSocket` \
+                                or `grpc` with a number or a name from the container's `ports`";
+                    cx.notes.add(Weight::Lacking, name, &pod.object.name, &key.at, note);
+                }
+            },
             "resources" => resources(cx, pod, value, table),
             "workingDir" => table.set("workdir", value.scalar().unwrap_or_default()),
             "tty" if is_true(node, "tty") => table.set("stdin", "terminal"),
@@ -122,9 +131,9 @@ pub(super) fn container(
 }
 
 /// `None` keeps a deployed container with the shorter default of specs, until its image changes.
-fn grace_seconds(cx: &mut Cx<'_>, pod: &Pod<'_>, table: &Table) -> Option<String> {
+fn grace_seconds(cx: &mut Cx<'_>, pod: &Pod<'_>, table: &Table) -> Option<u64> {
     const KEY: &str = "terminationGracePeriodSeconds";
-    pod.spec.text_at(KEY).or_else(|| {
+    pod.spec.integer_at(KEY).or_else(|| {
         let Object { namespace, name, .. } = pod.object;
         let old =
             deployed::Container::of_workload(cx.request, namespace, name, table.text("name")?);
@@ -132,7 +141,7 @@ fn grace_seconds(cx: &mut Cx<'_>, pod: &Pod<'_>, table: &Table) -> Option<String
             old.note_kept(KEY, "it is 10, not 30", &pod.spec.at, &mut cx.notes);
             return None;
         }
-        Some("30".into())
+        Some(30)
     })
 }
 
@@ -140,7 +149,7 @@ fn grace_seconds(cx: &mut Cx<'_>, pod: &Pod<'_>, table: &Table) -> Option<String
 fn named_ports(node: &Node) -> BTreeMap<String, u16> {
     let list = node.get("ports").map(Node::items).unwrap_or_default();
     let port = |item: &Node| {
-        let (port, _) = ports::range(&item.get("containerPort")?.scalar()?)?;
+        let port = item.integer_at("containerPort").filter(|port| *port > 0)?;
         Some((item.get("name")?.scalar()?, port))
     };
     list.iter().filter_map(port).collect()
@@ -149,7 +158,7 @@ fn named_ports(node: &Node) -> BTreeMap<String, u16> {
 fn host_ports(cx: &mut Cx<'_>, pod: &Pod<'_>, list: &Node, document: &mut Document) {
     for item in list.items() {
         let number =
-            |key: &str| ports::range(&item.get(key)?.scalar()?).map(|(port, _)| u64::from(port));
+            |key: &str| item.integer_at::<u16>(key).filter(|port| *port > 0).map(u64::from);
         let Some(port) = number("hostPort") else { continue };
         let mut table = inline(&[("port", port.into())]);
         if let Some(to) = number("containerPort").filter(|to| *to != port) {
@@ -165,7 +174,7 @@ fn host_ports(cx: &mut Cx<'_>, pod: &Pod<'_>, list: &Node, document: &mut Docume
     }
 }
 
-fn probe(ours: &str, node: &Node, container: &Node, table: &mut Table) {
+fn probe(node: &Node, container: &Node) -> Option<Table> {
     let named = named_ports(container);
     let port = |of: &Node| {
         let text = of.get("port")?.scalar()?;
@@ -208,12 +217,11 @@ fn probe(ours: &str, node: &Node, container: &Node, table: &mut Table) {
         let service = service.map(|service| format!("/{service}")).unwrap_or_default();
         probe.set("grpc", format!(":{port}{service}"));
     } else {
-        return;
+        return None;
     }
-    let number =
-        |key: &str| node.get(key).and_then(Node::scalar).and_then(|text| text.parse::<u64>().ok());
+    let number = |key: &str| node.integer_at::<u64>(key);
     // Kubernetes' own default.
-    probe.set("every", format!("{}s", number("periodSeconds").unwrap_or(10)));
+    probe.set("every", format!("{}s", number("periodSeconds").filter(|it| *it > 0).unwrap_or(10)));
     for (theirs, key, unit) in [
         ("timeoutSeconds", "timeout", "s"),
         ("failureThreshold", "fail", ""),
@@ -227,18 +235,17 @@ fn probe(ours: &str, node: &Node, container: &Node, table: &mut Table) {
             unit => probe.set(key, format!("{count}{unit}")),
         }
     }
-    table.set(ours, probe);
+    Some(probe)
 }
 
 fn resources(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
-    let cpu = |text: &str| units::cpu_milli(text).map(Toml::milli);
     for (path, key) in [("requests.cpu", "cpu"), ("limits.cpu", "cpu_max")] {
-        if let Some(cpus) = node.text_at(path).and_then(|text| cpu(&text)) {
-            table.set(key, cpus);
+        if let Some(milli) = node.at_path(path).and_then(Node::milli) {
+            table.set(key, Toml::milli(milli));
         }
     }
     for (resource, key) in [("memory", "memory"), ("ephemeral-storage", "disk")] {
-        if let Some(size) = node.text_at(&format!("limits.{resource}")) {
+        if let Some(size) = node.get("limits").and_then(|limits| limits.get(resource)?.size()) {
             table.set(key, size);
         }
     }

@@ -1,7 +1,7 @@
 //! A container's variables, and `$(NAME)` in their values and in its arguments.
 
 use compact::BTreeMap;
-use sched::spec::{template, units};
+use sched::spec::template;
 
 use super::container::Pod;
 use super::{Cx, inline, texts};
@@ -315,17 +315,14 @@ fn resource(pod: &Pod<'_>, container: &Node, from: &Node) -> Option<String> {
         }
     };
     let path = reference.text_at("resource")?;
-    let amount = |text: String| match path.ends_with(".cpu") {
-        true => units::cpu_milli(&text),
-        false => units::size(&text).ok(),
-    };
+    let is_cpu = path.ends_with(".cpu");
+    let amount = |node: &Node| if is_cpu { node.milli() } else { node.bytes() };
+    let value = |path: &str| amount(container.get("resources")?.at_path(path)?);
     // A request defaults to its limit.
-    let value = |path: &str| container.get("resources")?.text_at(path);
     let value = value(&path).or_else(|| value(&path.replace("requests", "limits")));
-    let value = value.or_else(|| path.starts_with("requests").then(|| "0".to_owned()))?;
-    let divisor = reference.text_at("divisor").filter(|divisor| divisor != "0");
-    let divisor = amount(divisor.unwrap_or_else(|| "1".into())).filter(|divisor| *divisor > 0)?;
-    Some(amount(value)?.div_ceil(divisor).to_string())
+    let value = value.or_else(|| path.starts_with("requests").then_some(0))?;
+    let divisor = reference.get("divisor").and_then(amount).filter(|divisor| *divisor > 0);
+    Some(value.div_ceil(divisor.unwrap_or(if is_cpu { 1000 } else { 1 })).to_string())
 }
 
 /// A variable that a ConfigMap or a Secret holds.

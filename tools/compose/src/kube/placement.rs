@@ -259,11 +259,12 @@ impl Workload<'_> {
             Some(name) => classes.find(|class| class.name == *name),
             None => classes.find(|class| is_true(class.node, "globalDefault")),
         };
-        let value = self.pod.text_at("priority").or_else(|| class?.node.text_at("value"));
+        let value =
+            self.pod.integer_at::<i64>("priority").or_else(|| class?.node.integer_at("value"));
         let mut note = |weight, key, text: String| {
             cx.notes.add(weight, key, &self.object.name, at, text);
         };
-        let priority = match (name.as_deref(), value.and_then(|text| text.parse::<i64>().ok())) {
+        let priority = match (name.as_deref(), value) {
             (Some("system-node-critical"), _) => i64::from(PRIORITY_MAX),
             (Some("system-cluster-critical"), _) => i64::from(PRIORITY_MAX) - 1,
             (_, Some(value)) => {

@@ -90,8 +90,8 @@ pub(super) fn pod(
             "shareProcessNamespace" | "restartPolicy" => {}
             _ if kube::is_null(&value.value) => {}
             "securityContext" => {
-                if let Some(group) = value.get("fsGroup").filter(|group| !group.is_null()) {
-                    fs_group(cx, object, group, document)?;
+                if let Some(group) = value.get("fsGroup") {
+                    fs_group(cx, object, group, document);
                 }
                 for item in value.get("sysctls").map(Node::items).unwrap_or_default() {
                     let name = item.get("name").and_then(Node::scalar).unwrap_or_default();
@@ -115,7 +115,9 @@ pub(super) fn pod(
             "activeDeadlineSeconds"
                 if matches!(document.top.text("kind"), Some("job" | "cron")) =>
             {
-                document.top.set("deadline", format!("{}s", value.scalar().unwrap_or_default()))
+                if let Some(seconds) = value.integer::<u64>() {
+                    document.top.set("deadline", format!("{seconds}s"));
+                }
             }
             "hostAliases" => hosts(value, document),
             "hostIPC" if is_true(spec, name) => {
@@ -170,13 +172,8 @@ fn host_name(object: &Object<'_>, spec: &Node, document: &mut Document) {
     }
 }
 
-fn fs_group(
-    cx: &mut Cx<'_>,
-    object: &Object<'_>,
-    node: &Node,
-    document: &mut Document,
-) -> Result<(), Error> {
-    let group = crate::service::number(node)?;
+fn fs_group(cx: &mut Cx<'_>, object: &Object<'_>, node: &Node, document: &mut Document) {
+    let Some(group) = node.integer::<u64>() else { return };
     match app::invalid("fs_group", group) {
         None => document.top.set("fs_group", group),
         Some(error) => {
@@ -184,7 +181,6 @@ fn fs_group(
             cx.notes.add(Weight::Lacking, "fsGroup", &object.name, &node.at, note);
         }
     }
-    Ok(())
 }
 
 fn local(name: &str, size: Option<String>) -> Table {
@@ -218,6 +214,7 @@ fn source(
     document: &mut Document,
 ) -> Source {
     let text = |kind: &str, key: &str| node.get(kind).and_then(|kind| kind.get(key)?.scalar());
+    let is_read_only = |kind: &str| node.get(kind).is_some_and(|it| is_true(it, "readOnly"));
     if let Some(files) = super::projected::files(cx, object, node) {
         return Source::Values(files);
     }
@@ -225,8 +222,7 @@ fn source(
         let entry = claims::entry(cx, object, (&claim, node), document);
         let is_locked =
             entry.get("class").is_some() && cx.claims.is_read_only(&object.namespace, &claim);
-        let read_only =
-            text("persistentVolumeClaim", "readOnly").as_deref() == Some("true") || is_locked;
+        let read_only = is_read_only("persistentVolumeClaim") || is_locked;
         return Source::Volume(Volume { entry, claim: Some(claim), read_only });
     }
     // A volume without a type is an emptyDir.
@@ -234,7 +230,8 @@ fn source(
         let is_memory = text("emptyDir", "medium").is_some_and(|medium| !medium.is_empty());
         let kind = if is_memory { "empty" } else { "scratch" };
         let mut table = inline(&[("name", app::name(name).into()), ("kind", kind.into())]);
-        if let Some(size) = text("emptyDir", "sizeLimit").filter(|size| size != "0") {
+        let size = node.at_path("emptyDir.sizeLimit").and_then(Node::size);
+        if let Some(size) = size.filter(|size| size != "0") {
             table.set("size", size);
         }
         return Source::of_entry(table);
@@ -243,9 +240,7 @@ fn source(
         return Source::of_entry(claims::host_entry(cx, &object.name, name, &path, &node.at));
     }
     if let Some(entry) = super::network::inline(cx, object, name, node) {
-        let read_only = ["nfs", "rbd", "iscsi"]
-            .iter()
-            .any(|kind| text(kind, "readOnly").as_deref() == Some("true"));
+        let read_only = ["nfs", "rbd", "iscsi"].into_iter().any(is_read_only);
         return Source::Volume(Volume { entry, claim: None, read_only });
     }
     node.consume();

@@ -297,7 +297,7 @@ fn ports(
             ports.extend(servers.iter().flat_map(|(server, _)| named_ports(server, &port)));
             continue;
         };
-        let last = entry.text_at("endPort").and_then(|text| text.parse().ok()).unwrap_or(first);
+        let last = entry.integer_at("endPort").unwrap_or(first);
         is_any |= first <= 1 && last == u16::MAX;
         ports.extend((first.max(1)..=last).take(PORTS_MAX + 1));
     }
@@ -313,7 +313,7 @@ fn named_ports(workload: &Object<'_>, name: &str) -> Vec<u16> {
     let containers = workload.template().map(|pod| pod.items_at("spec.containers"));
     let ports = containers.unwrap_or_default().iter().flat_map(|node| node.items_at("ports"));
     let ports = ports.filter(|port| port.text_at("name").as_deref() == Some(name));
-    ports.filter_map(|port| port.text_at("containerPort")?.parse().ok()).collect()
+    ports.filter_map(|port| port.integer_at("containerPort")).collect()
 }
 
 /// For each app, the client addresses of the ports that only some may use.

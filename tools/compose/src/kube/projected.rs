@@ -85,5 +85,5 @@ fn of_source(
 
 /// Octal where it begins with a 0, as YAML 1.1 has it, else decimal.
 fn mode(node: &Node, key: &str) -> Option<u32> {
-    node.text_at(key)?.parse().ok().filter(|mode| *mode <= 0o777)
+    node.integer_at(key).filter(|mode| *mode <= 0o777)
 }

@@ -7,7 +7,7 @@ use super::{Cx, texts};
 use crate::app::caps;
 use crate::load::is_true;
 use crate::note::{SECURITY_MODULES, Weight};
-use crate::scalar::truth;
+use crate::scalar::{Type, truth, whole_number};
 use crate::write::Table;
 use crate::yaml::Node;
 
@@ -44,7 +44,12 @@ pub(super) fn translate(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut
 
 fn user(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
     let [user, group, non_root] = ["runAsUser", "runAsGroup", "runAsNonRoot"].map(|key| {
-        let [own, all] = [node, pod.spec].map(|of| of.get("securityContext")?.text_at(key));
+        // A number of seven digits may have an exponent.
+        let text = |it: &Node| {
+            let text = it.scalar()?;
+            Some(whole_number(&text, Type::Number).map_or(text, |id| id.to_string()))
+        };
+        let [own, all] = [node, pod.spec].map(|of| text(of.get("securityContext")?.get(key)?));
         own.or(all)
     });
     let (name, at) = (&pod.object.name, &node.at);

@@ -8,7 +8,7 @@ use crate::note::Weight;
 use crate::ports::free::{FreePorts, Target};
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{Key, Node};
-use crate::{App, Error, ports};
+use crate::{App, Error};
 
 /// Writes Services into their apps' documents, and returns those that need an app of their own.
 pub(super) fn services(
@@ -81,8 +81,10 @@ pub(super) fn selected(service: &Object<'_>, apps: &[(&Object<'_>, Document)]) -
 
 /// The containers' port behind one of a Service's ports.
 pub(super) fn target_port(item: &Node, document: &Document) -> Option<u16> {
-    let target = item.get("targetPort").or_else(|| item.get("port"))?.scalar()?;
-    target.parse().ok().or_else(|| named(document, &target))
+    match item.text_at("targetPort").filter(|target| !matches!(target.as_str(), "" | "0")) {
+        Some(target) => target.parse().ok().or_else(|| named(document, &target)),
+        None => item.integer_at("port"),
+    }
 }
 
 /// The keys of `[service]` for a Service in front of these containers.
@@ -93,7 +95,7 @@ fn routing(service: &Object<'_>, document: &Document) -> Table {
     }
     let mut ports = Table::default();
     for item in service.spec().items_at("ports") {
-        let port = item.text_at("port").and_then(|port| port.parse::<u16>().ok());
+        let port = item.integer_at::<u16>("port");
         if let Some((port, to)) =
             port.zip(target_port(item, document)).filter(|(port, to)| port != to)
         {
@@ -169,7 +171,7 @@ fn publish(
     let kind = spec.get("type").and_then(Node::scalar).unwrap_or_default();
     for item in spec.get("ports").map(Node::items).unwrap_or_default() {
         let text = |key: &str| item.get(key).and_then(Node::scalar).unwrap_or_default();
-        let Some((port, _)) = ports::range(&text("port")) else { continue };
+        let Some(port) = item.integer_at::<u16>("port").filter(|port| *port > 0) else { continue };
         let to = target_port(item, document).unwrap_or_else(|| {
             let note = "no container has a port of this name, so the Service's `port` is used";
             cx.notes.add(Weight::Lacking, "targetPort", &service.name, &item.at, note);

@@ -60,7 +60,7 @@ fn a_budget_that_does_not_fit_one_app_gets_a_note() {
     check(&[("v1", all)], [Some(1), Some(1)], "(b0): selects several workloads");
     check(&[("v1beta1", all)], [None, None], "matches no workload");
     check(&[("v1", "minAvailable: 1")], [None, None], "matches no workload");
-    for keys in ["minAvailable: 1, maxUnavailable: 1", "minAvailable: most", "minAvailable: ~"] {
+    for keys in ["minAvailable: 1, maxUnavailable: 1", "minAvailable: ~"] {
         check(&[("v1", &of_web(keys))], [None, None], "set either");
     }
     let [strict, loose] = ["minAvailable: 4", "maxUnavailable: 3"].map(of_web);

@@ -73,7 +73,8 @@ fn values_whose_names_coincide_keep_their_own_bytes() {
 
 #[test]
 fn data_is_not_read_as_a_number_or_a_date() {
-    let data = "data: { pin: 0123, day: 2026-01-31, version: 1.10, empty: }\nbinaryData: { raw: 0100, bad: a-b }";
+    let data =
+        "data: { pin: 0123, day: 2026-01-31, version: 1.10, empty: }\nbinaryData: { raw: 0100 }";
     let converted = converted(&[("k.yaml", &pod_with("m", data))]);
     let files = mounted(&converted, "web");
     for (key, bytes) in [
@@ -85,5 +86,5 @@ fn data_is_not_read_as_a_number_or_a_date() {
     ] {
         assert_eq!(files[&format!("/in/{key}")], bytes, "{key}");
     }
-    assert!(converted.notes_text().contains("`bad`, or its value is not base64"));
+    assert!(converted.notes_text().contains("data.pin (m): not valid for Kubernetes"));
 }

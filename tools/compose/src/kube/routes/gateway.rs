@@ -150,7 +150,7 @@ fn filter(
             let port = settings.text_at("port").map(|port| format!(":{port}")).unwrap_or_default();
             let prefix = prefix.unwrap_or_else(|| route.path.clone());
             let path = whole.unwrap_or_else(|| format!("{}/*", prefix.trim_end_matches('/')));
-            let status = text(settings, &["statusCode"]).parse().unwrap_or(302);
+            let status = settings.integer_at("statusCode").unwrap_or(302);
             route.redirect(&format!("{scheme}://{host}{port}{path}"), status);
         }
         "ExtensionRef" if text(settings, &["kind"]) == "Middleware" => {

@@ -36,7 +36,8 @@ pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, R
         cx.needless(&key);
     }
     let mut take = |key: &str| annotations.remove(&format!("{TRAEFIK}{key}")).unwrap_or_default();
-    let (middlewares, mut is_https) = (list(&take("middlewares")), take("tls") == "true");
+    let (middlewares, mut is_https) =
+        (list(&take("middlewares")), crate::scalar::truth(&take("tls")) == Some(true));
     is_https |= !take("tls.certresolver").is_empty();
     for name in list(&take("entrypoints")) {
         is_https |= routes::traefik::is_secure(&name, &Default::default())?;

@@ -26,7 +26,7 @@ pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, R
         let (app, port, backend) = scope.only_backend(entry.items_at("services"))?;
         let router = Router {
             rule: &text(entry, &["match"]),
-            priority: text(entry, &["priority"]).parse().unwrap_or(0),
+            priority: entry.integer_at("priority").unwrap_or(0),
             middlewares: entry
                 .items_at("middlewares")
                 .iter()

@@ -12,7 +12,7 @@ use crate::yaml::Node;
 const RANGE: RangeInclusive<u16> = 30_000..=32_767;
 
 fn requested(item: &Node) -> Option<u16> {
-    item.text_at("nodePort")?.parse().ok().filter(|port| *port > 0)
+    item.integer_at("nodePort").filter(|port| *port > 0)
 }
 
 /// The ports that neither the flock nor a NodePort Service of the input has.
