@@ -13,18 +13,23 @@ use sched::spec::is_cap_without_effect;
 use crate::depends::Parts;
 use crate::load::{Project, is_true};
 use crate::networks::Networks;
-use crate::note::{Notes, Weight, refusal};
+use crate::note::{NEEDLESS_MAX, Notes, Weight, refusal};
 use crate::ports::free::FreePorts;
 use crate::routes::Routes;
 use crate::service::{self, Scope};
+use crate::values::Values;
+use crate::verify::Verifier;
 use crate::volumes::Volumes;
 use crate::write::{Document, Table, Toml};
 use crate::yaml::{At, Key, Node};
-use crate::{App, Build, Conversion, Error, Files, PullPolicy, Request, ValueObject};
+use crate::{App, Build, Conversion, Error, Files, PullPolicy, Request};
 use crate::{deployed, host_access, schema};
 
 /// Services of one project.
 const SERVICES_MAX: usize = 500;
+
+/// The steps of the budget for parsing a small spec, as [`invalid`] does.
+pub(crate) const PARSE_STEPS: usize = 100;
 
 /// Turns a text into a valid app, container or volume name.
 pub fn name(text: &str) -> String {
@@ -53,7 +58,12 @@ pub(crate) struct Cx<'a> {
     pub(crate) retries: Option<u64>,
     pub(crate) parts: Parts,
     pub(crate) routes: Routes,
-    pub(crate) values: Vec<ValueObject>,
+    pub(crate) values: Values,
+    /// Names of values by whether they are secrets, and their top-level keys.
+    pub(crate) declared: BTreeMap<(bool, String), String>,
+    pub(crate) verifier: Verifier<'a>,
+    /// By service, the names that `links` give it.
+    pub(crate) links: BTreeMap<String, Vec<String>>,
     /// Names of values by the file that they hold.
     pub(crate) named: BTreeMap<PathBuf, String>,
     pub(crate) request: &'a Request,
@@ -88,8 +98,9 @@ pub(crate) fn translate(
     notes.refuse_invalid(&request.force)?;
     let parts = Parts::new(&project)?;
     let volumes = Volumes::new(files, request, &project, &parts, &mut notes)?;
-    let mut values = Vec::new();
+    let mut values = Values::default();
     let routes = Routes::read(&project, &mut notes, &mut values);
+    project.budget.check(&At::default())?;
     let mut cx = Cx {
         routes,
         is_stack: crate::deploy::swarm::is_stack(&project),
@@ -104,6 +115,9 @@ pub(crate) fn translate(
         values,
         request,
         named: BTreeMap::new(),
+        declared: BTreeMap::new(),
+        verifier: Verifier::new(schema::Dialect::Compose, &project.budget),
+        links: crate::names::links(&project),
         builds: Vec::new(),
         pull_policies: BTreeMap::new(),
         needless: BTreeSet::new(),
@@ -117,6 +131,7 @@ pub(crate) fn translate(
     apps.extend(cx.aliases(&apps)?);
     cx.check_unique_names(&apps)?;
     cx.declared_networks()?;
+    project.budget.check(&At::default())?;
     schema::compose::for_each(request, &project, &mut cx.notes, |checker, _, node| {
         checker.check_reads(node);
         Ok(())
@@ -143,7 +158,7 @@ pub(crate) fn translate(
         inactive: project.off.keys().map(|service| name(service)).collect(),
         unpublished,
         apps,
-        values,
+        values: values.list,
         builds,
         pull_policies,
         non_root_images: BTreeSet::new(),
@@ -155,30 +170,6 @@ pub(crate) fn translate(
         shares,
         notes,
     })
-}
-
-/// Validates a document as a spec and returns it as an app.
-pub(crate) fn checked(key: &Key, document: &Document) -> Result<App, Error> {
-    let text = document.text();
-    if let Err(mistakes) = Spec::parse(&text, &key.name) {
-        let lines: Vec<String> = mistakes
-            .iter()
-            .map(|mistake| {
-                let help =
-                    mistake.help.as_ref().map(|help| format!(" ({help})")).unwrap_or_default();
-                format!("{}{help}: {}", mistake.message, mistake.source.trim())
-            })
-            .collect();
-        let message = format!(
-            "the service `{}` cannot be converted to a valid spec: {}",
-            key.name,
-            lines.join("; ")
-        );
-        return Err(Error::at(&key.at, message));
-    }
-    let app = document.top.text("app").unwrap_or_default();
-    let (namespace, name) = app.split_once('/').unwrap_or(("default", app));
-    Ok(App { namespace: namespace.into(), name: name.into(), at: key.at.clone(), text })
 }
 
 impl<'a> Cx<'a> {
@@ -208,7 +199,9 @@ impl<'a> Cx<'a> {
 
     /// Records a key that can be dropped without loss.
     pub(crate) fn needless(&mut self, key: &str) {
-        self.needless.insert(key.to_owned());
+        if self.needless.len() < NEEDLESS_MAX {
+            self.needless.insert(key.to_owned());
+        }
     }
 
     pub(crate) fn is_job(&self, service: &str) -> bool {
@@ -224,10 +217,12 @@ impl<'a> Cx<'a> {
         if self.is_job(&key.name) {
             document.top.set("kind", "job");
         }
-        let of_pod = |(other, _): &&(Key, Node)| self.parts.of[&other.name].pod == key.name;
-        let mut members: Vec<&(Key, Node)> = project.services().iter().filter(of_pod).collect();
+        let mut members =
+            Vec::from_iter(self.parts.members(&key.name).filter_map(|it| project.service(it)));
+        crate::verify::check_containers(&key.name, members.len(), &key.at)?;
         members.sort_by_key(|(other, _)| {
-            (!self.parts.of[&other.name].is_init, other.name != key.name)
+            let part = &self.parts.of[&other.name];
+            (!part.is_init, other.name != key.name, part.position)
         });
         self.retries = None;
         for (other, node) in members {
@@ -257,7 +252,7 @@ impl<'a> Cx<'a> {
         if !before.is_empty() {
             document.top.set("before", before.iter().map(|pod| name(pod)).collect::<Vec<_>>());
         }
-        checked(key, &document)
+        self.verifier.app(key, lead, &document)
     }
 
     /// Under Docker, ports below 1024 need no capability in a container's own network.
@@ -286,7 +281,11 @@ impl<'a> Cx<'a> {
         let (mut before, mut seen) = (BTreeSet::new(), BTreeSet::new());
         let mut next = vec![pod.name.clone()];
         while let Some(from) = next.pop() {
-            for other in self.parts.before(&from) {
+            let others = self.parts.before(&from);
+            if !self.project.budget.spend(4 * others.len()) {
+                break;
+            }
+            for other in others {
                 if !self.parts.ignores_health(&from, &other) {
                     before.insert(other);
                 } else if from == pod.name && container.waits_for(&other) {
@@ -312,10 +311,9 @@ impl<'a> Cx<'a> {
             members.filter(|member| !self.parts.of[*member].is_init).cloned().collect();
         let expects_address = |(other, node): &(Key, Node)| {
             other.name != key.name
-                && members.contains(&other.name)
                 && !node.text_at("network_mode").is_some_and(|mode| mode.contains(':'))
         };
-        if !self.project.services().iter().any(expects_address) {
+        if !members.iter().filter_map(|it| self.project.service(it)).any(expects_address) {
             return;
         }
         let message = format!(
@@ -357,12 +355,9 @@ impl<'a> Cx<'a> {
     }
 
     fn declared_networks(&self) -> Result<(), Error> {
-        let networks = self.project.section("networks");
         for (_, service) in self.project.services() {
             for (key, _) in service.get("networks").map(Node::entries).unwrap_or_default() {
-                if key.name != "default"
-                    && !networks.iter().any(|(other, _)| other.name == key.name)
-                {
+                if key.name != "default" && self.project.declared("networks", &key.name).is_none() {
                     let message = format!("the network `{}` is not declared in the file", key.name);
                     return Err(Error::at(&key.at, message)
                         .help("declare the network under the top-level `networks:` key"));
@@ -516,9 +511,8 @@ impl<'a> Cx<'a> {
             }
             if self
                 .project
-                .section("networks")
-                .iter()
-                .any(|(k, node)| k.name == key.name && is_true(node, "external"))
+                .declared("networks", &key.name)
+                .is_some_and(|it| is_true(it, "external"))
             {
                 let message = "an external network stands for all other projects; reach their apps as \
                      NAME.NAMESPACE";

@@ -61,7 +61,7 @@ fn to_map(node: &mut Node, entry: impl Fn(String, &At) -> (String, Node)) -> Res
             None => entries.push((Key { name, at: item.at.clone() }, value)),
         }
     }
-    node.value = Value::Map(entries);
+    node.value = Value::Map(entries.into());
     Ok(())
 }
 
@@ -101,7 +101,7 @@ fn each(node: &mut Node, change: impl Fn(&mut Node) -> Result<(), Error>) -> Res
 /// Expands the short forms of a service.
 pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     let Value::Map(entries) = &mut service.value else { return Ok(()) };
-    for (key, node) in entries {
+    for (key, node) in entries.iter_mut() {
         match key.name.as_str() {
             "environment" => pairs(node, &['='], &Value::Null)?,
             "labels" | "annotations" | "sysctls" => {

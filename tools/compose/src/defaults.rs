@@ -13,8 +13,9 @@ const COMMON: &[Difference] = &[
     (
         "containers",
         |_| true,
-        "by default they run under an init and a seccomp filter, lack NET_RAW, MKNOD, AUDIT_WRITE \
-         and setuid, and are killed first without a memory limit",
+        "they run under an init and a seccomp filter, and are killed first if they have no memory \
+         limit. Most programs are not affected, but `sudo` does not work, and `tcpdump` needs the \
+         capability NET_RAW",
     ),
     (
         "restarts",

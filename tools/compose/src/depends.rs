@@ -3,6 +3,7 @@
 use compact::{BTreeMap, BTreeSet};
 
 use crate::Error;
+use crate::budget::Budget;
 use crate::load::Project;
 use crate::yaml::{Key, Node};
 
@@ -17,6 +18,8 @@ pub(crate) struct Part {
     is_global: bool,
     /// It runs as an init container in another service's pod.
     pub(crate) is_init: bool,
+    /// Its place in the file.
+    pub(crate) position: usize,
     has_health_check: bool,
     waits: BTreeMap<String, Condition>,
 }
@@ -32,23 +35,33 @@ enum Condition {
 #[derive(Debug, Default)]
 pub(crate) struct Parts {
     pub(crate) of: BTreeMap<String, Part>,
+    /// The services of each pod, by name.
+    members: BTreeMap<String, Vec<String>>,
+    /// See [`Parts::before`].
+    before: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Parts {
     pub(crate) fn new(project: &Project) -> Result<Self, Error> {
         let services = project.services();
         let mut parts = Self::default();
-        for (key, service) in services {
-            let pod = pod(services, &key.name, service)?;
+        let hosts = hosts(project)?;
+        for (position, (key, service)) in services.iter().enumerate() {
+            let pod = pod(&hosts, &key.name, service)?;
             let waits = waits(project, key, service)?;
             let mode = service.get("deploy").and_then(|deploy| deploy.get("mode")?.scalar());
             let is_global = mode.as_deref() == Some("global");
             let is_job = mode.is_some_and(|mode| mode.ends_with("-job"));
             let has_health_check = crate::health::has_check(service);
-            let part = Part { pod, has_health_check, waits, is_job, is_global, is_init: false };
+            let part =
+                Part { pod, position, has_health_check, waits, is_job, is_global, is_init: false };
             parts.of.insert(key.name.clone(), part);
         }
         parts.acyclic(services)?;
+        for (name, part) in &parts.of {
+            parts.members.entry(part.pod.clone()).or_default().push(name.clone());
+        }
+        parts.order_pods(&project.budget);
         let ends = parts
             .of
             .values()
@@ -57,8 +70,7 @@ impl Parts {
         let awaited: BTreeSet<String> = ends.map(|(name, _)| name.clone()).collect();
         for name in awaited {
             let pod = parts.of[&name].pod.clone();
-            let waits = |part: &Part| part.pod == pod && part.waits.contains_key(&name);
-            let is_init = parts.of.values().any(waits);
+            let is_init = parts.members(&pod).any(|it| parts.of[it].waits.contains_key(&name));
             if let Some(part) = parts.of.get_mut(&name) {
                 (part.is_init, part.is_job) = (is_init, !is_init && pod == name);
             }
@@ -68,12 +80,12 @@ impl Parts {
 
     /// Whether a pod runs on every node.
     pub(crate) fn is_daemon(&self, pod: &str) -> bool {
-        self.of.values().any(|part| part.pod == pod && part.is_global)
+        self.members(pod).any(|member| self.of[member].is_global)
     }
 
     /// The services of a pod.
     pub(crate) fn members(&self, pod: &str) -> impl Iterator<Item = &String> {
-        self.of.iter().filter(move |(_, part)| part.pod == pod).map(|(name, _)| name)
+        self.members.get(pod).into_iter().flatten()
     }
 
     /// Reports a dependency cycle.
@@ -115,48 +127,64 @@ impl Parts {
     /// The pods that a pod waits for. Two pods that wait for each other through different services
     /// start together.
     pub(crate) fn before(&self, pod: &str) -> BTreeSet<String> {
-        self.awaited(pod).into_iter().filter(|other| !self.reaches(other, pod)).collect()
+        self.before.get(pod).cloned().unwrap_or_default()
     }
 
     /// Whether `other` has a health check that `pod` must not wait for.
     pub(crate) fn ignores_health(&self, pod: &str, other: &str) -> bool {
-        let waits = self.members(pod).flat_map(|member| &self.of[member].waits);
-        let mut waits = waits.filter(|(name, _)| self.of[*name].pod == other);
+        let mut waits = self
+            .members(pod)
+            .flat_map(|member| self.members(other).filter_map(|it| self.of[member].waits.get(it)));
         self.members(other).any(|member| self.of[member].has_health_check)
-            && waits.all(|(_, condition)| *condition == Condition::Start)
+            && waits.all(|condition| *condition == Condition::Start)
     }
 
-    fn awaited(&self, pod: &str) -> BTreeSet<String> {
-        let members = self.of.values().filter(|part| part.pod == pod);
-        let waits = members.flat_map(|part| part.waits.keys());
-        waits.map(|name| self.of[name].pod.clone()).filter(|other| other != pod).collect()
-    }
-
-    fn reaches(&self, from: &str, to: &str) -> bool {
-        let (mut seen, mut next) = (BTreeSet::new(), vec![from.to_owned()]);
-        while let Some(pod) = next.pop() {
-            for other in self.awaited(&pod) {
-                if other == to {
-                    return true;
-                }
-                if seen.insert(other.clone()) {
-                    next.push(other);
-                }
+    fn order_pods(&mut self, budget: &Budget) {
+        let awaited = |pod: &String| {
+            let waits = self.members(pod).flat_map(|member| self.of[member].waits.keys());
+            let pods = waits.map(|name| &self.of[name].pod).filter(|other| *other != pod);
+            (pod.clone(), pods.cloned().collect::<BTreeSet<_>>())
+        };
+        let awaited: BTreeMap<String, BTreeSet<String>> =
+            self.members.keys().map(awaited).collect();
+        let mut before = awaited.clone();
+        // Services have no cycle, so each cycle of pods passes through one with several services.
+        for (pod, _) in self.members.iter().filter(|(_, members)| members.len() > 1) {
+            let later = reachable(&awaited, pod, budget);
+            if !later.contains(pod) {
+                continue;
+            }
+            let is_in_cycle = |other: &&String| reachable(&awaited, other, budget).contains(pod);
+            let cycle = BTreeSet::from_iter(later.into_iter().filter(is_in_cycle));
+            for (_, others) in before.iter_mut().filter(|(it, _)| cycle.contains(it)) {
+                others.retain(|other| !cycle.contains(other));
             }
         }
-        false
+        self.before = before;
     }
 }
 
+/// The pods that a pod waits for, also through others.
+fn reachable<'a>(
+    awaited: &'a BTreeMap<String, BTreeSet<String>>,
+    from: &'a String,
+    budget: &Budget,
+) -> BTreeSet<&'a String> {
+    let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
+    while let Some(others) = next.pop().and_then(|pod| awaited.get(pod)) {
+        if budget.spend(others.len()) {
+            next.extend(others.iter().filter(|other| seen.insert(*other)));
+        }
+    }
+    seen
+}
+
 /// The pod of a service: that of another if it joins its network or PID namespace.
-fn pod(services: &[(Key, Node)], name: &str, service: &Node) -> Result<String, Error> {
-    let (mut pod, mut service) = (name, service);
-    for _ in 0..=services.len() {
-        let network = joined(services, service, "network_mode")?;
-        let Some((key, node)) = network.or(joined(services, service, "pid")?) else {
-            return Ok(pod.to_owned());
-        };
-        (pod, service) = (key.name.as_str(), node);
+fn pod(hosts: &BTreeMap<&str, &str>, name: &str, service: &Node) -> Result<String, Error> {
+    let mut pod = name;
+    for _ in 0..=hosts.len() {
+        let Some(host) = hosts.get(pod) else { return Ok(pod.to_owned()) };
+        pod = host;
     }
     Err(Error::at(
         &service.at,
@@ -164,23 +192,26 @@ fn pod(services: &[(Key, Node)], name: &str, service: &Node) -> Result<String, E
     ))
 }
 
-/// The service that a key names by `service:NAME` or `container:NAME`.
-fn joined<'a>(
-    services: &'a [(Key, Node)],
-    service: &Node,
-    key: &str,
-) -> Result<Option<&'a (Key, Node)>, Error> {
-    let Some(value) = service.get(key) else { return Ok(None) };
-    let text = value.scalar().unwrap_or_default();
-    if let Some(other) = text.strip_prefix("container:") {
-        // It may be in another file.
-        let is_it = |node: &Node| node.text_at("container_name").as_deref() == Some(other);
-        return Ok(services.iter().find(|(_, node)| is_it(node)));
+/// For each service that joins another, the one that it names by `service:` or `container:`.
+fn hosts(project: &Project) -> Result<BTreeMap<&str, &str>, Error> {
+    let (mut hosts, containers) = (BTreeMap::new(), project.containers());
+    for (own, service) in project.services() {
+        // The network counts if both are set.
+        for key in ["pid", "network_mode"] {
+            let Some(value) = service.get(key) else { continue };
+            let text = value.scalar().unwrap_or_default();
+            let missing =
+                || Error::at(&value.at, format!("`{key}: {text}`: there is no such service"));
+            let host = match text.split_once(':') {
+                // It may be in another file.
+                Some(("container", other)) => containers.get(other).copied(),
+                Some(("service", other)) => Some(project.service(other).ok_or_else(missing)?),
+                _ => None,
+            };
+            hosts.extend(host.map(|(host, _)| (own.name.as_str(), host.name.as_str())));
+        }
     }
-    let Some(other) = text.strip_prefix("service:") else { return Ok(None) };
-    let found = services.iter().find(|(key, _)| key.name == other);
-    let missing = || Error::at(&value.at, format!("`{key}: {text}`: there is no such service"));
-    found.map(Some).ok_or_else(missing)
+    Ok(hosts)
 }
 
 fn waits(
@@ -191,7 +222,7 @@ fn waits(
     let mut waits = BTreeMap::new();
     let entries = service.get("depends_on").map(Node::entries).unwrap_or_default();
     for (other, how) in entries {
-        if !project.services().iter().any(|(key, _)| key.name == other.name) {
+        if project.service(&other.name).is_none() {
             if how.text_at("required").and_then(|it| crate::scalar::truth(&it)) == Some(false) {
                 how.consume();
                 continue;
@@ -229,7 +260,7 @@ fn waits(
     for link in service.get("links").map(Node::items).unwrap_or_default() {
         let name = link.scalar().unwrap_or_default();
         let name = name.split(':').next().unwrap_or_default().to_owned();
-        if project.services().iter().any(|(key, _)| key.name == name) {
+        if project.service(&name).is_some() {
             waits.entry(name).or_insert(Condition::Start);
         }
     }

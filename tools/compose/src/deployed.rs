@@ -107,8 +107,10 @@ impl<'a> Container<'a> {
 /// Whether the flock has all these apps already, with the same images.
 pub(crate) fn has_all(flock: &Flock, apps: &[App]) -> bool {
     let images = |spec: &Spec| Vec::from_iter(spec.containers.iter().map(|it| it.image.clone()));
+    let specs =
+        compact::BTreeMap::from_iter(flock.specs.iter().map(|it| ((&it.namespace, &it.app), it)));
     apps.iter().all(|app| {
-        let old = flock.specs.iter().find(|it| it.namespace == app.namespace && it.app == app.name);
+        let old = specs.get(&(&app.namespace, &app.name));
         old.is_some_and(|old| {
             Spec::parse(&app.text, "").is_ok_and(|new| images(&new) == images(old))
         })

@@ -128,10 +128,12 @@ impl Requests<'_> {
     /// `KIND=NAME` names one device, by index or UUID; only the number of names is kept.
     fn add_cdi_names(&mut self, names: &[String], at: &At) {
         let names = names.iter().filter_map(|name| name.split_once('='));
-        for (kind, id) in names.clone() {
+        let mut counts = BTreeMap::<&str, u64>::new();
+        names.clone().for_each(|(kind, _)| *counts.entry(kind).or_default() += 1);
+        for (kind, id) in names {
             match id {
                 "all" => self.add_all(kind, at),
-                _ => self.add(kind, names.clone().filter(|(k, _)| *k == kind).count() as u64),
+                _ => self.add(kind, counts[kind]),
             }
         }
     }

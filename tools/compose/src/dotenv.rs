@@ -2,7 +2,7 @@
 
 use compact::BTreeMap;
 
-use crate::vars::{EXPANSION_BYTES_MAX, Fault, Lookup, Vars};
+use crate::vars::{DEPTH_MAX, EXPANSION_BYTES_MAX, Fault, Lookup, Vars};
 
 /// Variables of one file.
 const ENTRIES_MAX: usize = 100_000;
@@ -26,6 +26,8 @@ pub(crate) enum EntryError {
     Reference { text: String },
     #[error("the project's variables expand to more than {EXPANSION_BYTES_MAX} bytes")]
     TooLarge,
+    #[error("the defaults of a variable are nested more than {DEPTH_MAX} levels deep")]
+    TooDeep,
     #[error("the file has more than {ENTRIES_MAX} variables")]
     TooMany,
 }
@@ -36,6 +38,7 @@ impl From<Fault> for EntryError {
             Fault::Missing { name, message } => Self::Unset { name, message },
             Fault::Form(text) => Self::Reference { text },
             Fault::TooLarge => Self::TooLarge,
+            Fault::TooDeep => Self::TooDeep,
         }
     }
 }

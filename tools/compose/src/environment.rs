@@ -24,7 +24,10 @@ pub(crate) fn environment(cx: &mut Cx<'_>, service: &Node) -> Result<Table, Erro
         let is_raw = item.text_at("format").as_deref() == Some("raw");
         let parse = if is_raw { dotenv::parse_raw } else { dotenv::parse };
         let parsed = parse(&text, vars, &own_value, &mut values);
-        names.extend(parsed.map_err(|mistake| in_env_file(&path, mistake))?);
+        let parsed = parsed.map_err(|mistake| in_env_file(&path, mistake))?;
+        cx.project.budget.spend(4 * parsed.len());
+        cx.project.budget.check(&item.at)?;
+        names.extend(parsed);
     }
     for (key, value) in entries {
         let value = match value.scalar() {

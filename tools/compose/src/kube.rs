@@ -8,6 +8,7 @@ mod container;
 mod disruption;
 mod environment;
 mod hooks;
+mod index;
 mod mounts;
 mod network;
 mod placement;
@@ -26,14 +27,19 @@ use std::path::PathBuf;
 
 use compact::{BTreeMap, BTreeSet};
 
-use crate::app::{self, checked};
+use self::index::Index;
+use crate::app;
 use crate::load::is_true;
-use crate::note::{Notes, Weight};
+use crate::note::{NEEDLESS_MAX, Notes, Weight};
+use crate::ordered::OrderedMap;
 use crate::scalar::decode_base64;
+use crate::schema::Dialect;
 use crate::unread::{self, Audit};
+use crate::values::Values;
+use crate::verify::Verifier;
 use crate::write::{Document, Table, Toml};
-use crate::yaml::{Key, Node, Value};
-use crate::{App, Conversion, Error, Request, Source, ValueObject, values};
+use crate::yaml::{KEY_BYTES_MAX, Key, Node, Value};
+use crate::{App, Conversion, Error, Request, Source, UnmountedVolume, ValueObject};
 
 /// Objects of one translation.
 const OBJECTS_MAX: usize = 10_000;
@@ -47,6 +53,8 @@ const OTHERS: [(&str, &str, &str); 3] = [
     ("CustomResourceDefinition", "kubernetes-api", API),
     ("IngressRouteUDP", "routes", ROUTES),
 ];
+/// The fields of ConfigMaps and Secrets that have their keys.
+const DATA: [&str; 3] = ["data", "stringData", "binaryData"];
 const API: &str = "Quelea has no Kubernetes API; programs that depend on this object will not work";
 const ROUTES: &str = "this route is not converted; set `host` and `path` in [[publish]]";
 
@@ -75,19 +83,29 @@ impl Object<'_> {
         }
     }
 
-    fn pod_labels(&self) -> BTreeMap<String, String> {
-        texts(self.template().and_then(|template| template.at_path("metadata.labels")))
+    /// Its name and position, for messages.
+    fn key(&self) -> Key {
+        Key { name: self.name.clone(), at: self.node.at.clone() }
+    }
+
+    fn pod_annotation(&self, key: &str) -> Option<String> {
+        self.template()?.at_path("metadata.annotations")?.get(key)?.scalar()
     }
 }
 
 pub(crate) struct Cx<'a> {
     request: &'a Request,
     notes: Notes,
-    values: Vec<ValueObject>,
+    index: &'a Index<'a>,
+    values: Values,
+    /// Names of values by whether they are secrets, and their namespace, map and key.
+    given: BTreeMap<(bool, String, String, String), String>,
+    /// The stored Secrets by namespace and name.
+    stored_secrets: BTreeMap<(&'a str, &'a str), &'a stored::SourceObject>,
     /// ConfigMaps and Secrets by kind, namespace and name.
     maps: BTreeMap<(bool, String, String), &'a Node>,
     claims: claims::Claims<'a>,
-    shares: Vec<crate::Share>,
+    shares: OrderedMap<String, crate::Share>,
     pool: pool::Assignments,
     needless: Vec<String>,
     non_root_images: BTreeSet<String>,
@@ -153,6 +171,12 @@ pub(crate) fn translate(
         let (Some(kind), Some(name)) = (kind, metadata("name")) else {
             return Err(Error::at(&node.at, "an object has no `kind` or no `metadata.name`"));
         };
+        if name.len().max(kind.len()) > KEY_BYTES_MAX {
+            let message = format!(
+                "an object's `kind` or `metadata.name` is longer than {KEY_BYTES_MAX} bytes"
+            );
+            return Err(Error::at(&node.at, message));
+        }
         let namespace =
             metadata("namespace").map_or_else(|| default.clone(), |name| app::name(&name));
         objects.push(Object { kind, name, namespace, node });
@@ -164,40 +188,25 @@ pub(crate) fn translate(
     let earlier = stored::parse(request)?;
     objects.extend(request.stored.iter().zip(&earlier).map(stored::object));
     validation::check(request, &objects, &mut notes)?;
+    let index = Index::new(&objects);
     let mut cx = Cx {
         request,
         notes,
         expanded_bytes: 0,
-        values: Vec::new(),
+        index: &index,
+        values: Values::default(),
+        given: BTreeMap::new(),
+        stored_secrets: stored::secrets(request),
         maps: BTreeMap::new(),
-        claims: claims::Claims::new(&objects),
-        shares: Vec::new(),
-        pool: pool::Assignments::new(),
+        claims: claims::Claims::new(&index),
+        shares: OrderedMap::default(),
+        pool: pool::Assignments::default(),
         needless: Vec::new(),
         non_root_images: BTreeSet::new(),
     };
     cx.gather(&objects);
     api::check(&mut cx, &objects);
-    let mut apps = Vec::new();
-    for object in &objects {
-        if let Some(mut document) = cx.workload(object)? {
-            placement::translate(&mut cx, object, &objects, &mut document);
-            apps.push((object, document));
-        }
-    }
-    hooks::order(&mut cx, &mut apps);
-    let mut names = service::services(&mut cx, &objects, &mut apps)?;
-    routes::publish(&mut cx, &objects, &mut apps);
-    policies::restrict(&mut cx, &objects, &mut apps);
-    autoscaler::autoscalers(&mut cx, &objects, &mut apps);
-    disruption::budgets(&mut cx, &objects, &mut apps);
-    let unmounted = claims::finish(&mut cx, &objects);
-    let mut done: Vec<App> = Vec::new();
-    for (object, document) in &apps {
-        let key = Key { name: object.name.clone(), at: object.node.at.clone() };
-        done.push(checked(&key, document)?);
-    }
-    done.append(&mut names);
+    let (done, unmounted) = cx.apps(&objects)?;
     validation::check_reads(request, &objects, &mut cx.notes);
     cx.note_unread(&objects);
     if crate::deployed::has_all(&request.flock, &done) {
@@ -215,7 +224,8 @@ pub(crate) fn translate(
     }
     let namespace = objects.first().map_or(default, |object| object.namespace.clone());
     let sources =
-        objects.iter().zip(&files).filter_map(|(it, file)| stored::of(&cx, it, file)).collect();
+        objects.iter().zip(&files).filter_map(|(it, file)| stored::of(&mut cx, it, file)).collect();
+    index.budget.check(&Default::default())?;
     let (mut notes, mut refused) = cx.notes.finish(&request.force);
     for list in [&mut notes, &mut refused] {
         list.retain(|note| !stored::is_known(note, request));
@@ -226,9 +236,9 @@ pub(crate) fn translate(
     Ok(Conversion {
         namespace,
         apps: done,
-        values: cx.values,
+        values: cx.values.list,
         unmounted,
-        shares: cx.shares,
+        shares: cx.shares.into_iter().map(|(_, share)| share).collect(),
         is_chart: objects.iter().take(files.len()).any(is_from_helm),
         objects: sources,
         non_root_images: cx.non_root_images,
@@ -238,8 +248,38 @@ pub(crate) fn translate(
 }
 
 impl<'a> Cx<'a> {
+    /// Translates the workloads, and applies the other objects to them.
+    fn apps(
+        &mut self,
+        objects: &'a [Object<'a>],
+    ) -> Result<(Vec<App>, Vec<UnmountedVolume>), Error> {
+        let budget = &self.index.budget;
+        let [mut drafts, mut verifier] =
+            [(); 2].map(|()| Verifier::new(Dialect::Kubernetes, budget));
+        let mut apps = Vec::new();
+        for object in objects {
+            if let Some(mut document) = self.workload(object)? {
+                placement::translate(self, object, &mut document);
+                drafts.count(&object.key(), document.size_bytes())?;
+                apps.push((object, document));
+            }
+        }
+        hooks::order(self, &mut apps);
+        let mut names = service::services(self, &mut verifier, &mut apps)?;
+        routes::publish(self, objects, &mut apps)?;
+        policies::restrict(self, objects, &mut apps)?;
+        autoscaler::autoscalers(self, &mut apps);
+        disruption::budgets(self, &mut apps);
+        let unmounted = claims::finish(self);
+        budget.check(&Default::default())?;
+        let done = apps.into_iter().map(|(it, document)| verifier.app(&it.key(), None, &document));
+        let mut done = done.collect::<Result<Vec<App>, Error>>()?;
+        done.append(&mut names);
+        Ok((done, unmounted))
+    }
+
     fn needless(&mut self, key: &str) {
-        if !self.needless.iter().any(|other| other == key) {
+        if self.needless.len() < NEEDLESS_MAX && !self.needless.iter().any(|other| other == key) {
             self.needless.push(key.to_owned());
         }
     }
@@ -434,34 +474,53 @@ impl<'a> Cx<'a> {
     fn value(&self, is_secret: bool, namespace: &str, map: &str, key: &str) -> Option<Vec<u8>> {
         let node = self.maps.get(&(is_secret, namespace.to_owned(), map.to_owned()))?;
         if is_secret && stored::is_stored(&node.at) {
-            return stored::secret(self.request, (namespace, map), key);
+            let value = self.stored_secret(namespace, map)?.secrets.get(key)?;
+            return self.index.budget.spend_bytes(value.bytes.len()).then(|| value.bytes.clone());
         }
         let plain = if is_secret { "stringData" } else { "data" };
         let text = |section: &str| {
             let value = node.get(section)?.get(key)?;
-            value.literal().or(value.is_null().then_some(""))
+            let text = value.literal().or(value.is_null().then_some(""));
+            text.filter(|text| self.index.budget.spend_bytes(text.len()))
         };
         let coded = if is_secret { "data" } else { "binaryData" };
         text(plain).map(Vec::from).or_else(|| decode_base64(text(coded)?))
     }
 
+    fn stored_secret(&self, namespace: &str, name: &str) -> Option<&'a stored::SourceObject> {
+        let secrets: &BTreeMap<(&str, &str), &'a stored::SourceObject> = &self.stored_secrets;
+        secrets.get(&(namespace, name)).copied()
+    }
+
+    fn has_key(&self, is_secret: bool, namespace: &str, map: &str, key: &str) -> bool {
+        let node = self.maps.get(&(is_secret, namespace.to_owned(), map.to_owned()));
+        DATA.iter().any(|section| node.and_then(|node| node.get(section)?.get(key)).is_some())
+    }
+
     /// The keys of a ConfigMap or a Secret.
     fn keys(&self, is_secret: bool, namespace: &str, map: &str) -> Vec<String> {
         let node = self.maps.get(&(is_secret, namespace.to_owned(), map.to_owned()));
-        let sections = ["data", "stringData", "binaryData"];
-        let entries =
-            sections.iter().filter_map(|section| node?.get(section)).flat_map(Node::entries);
+
+        let entries = DATA.iter().filter_map(|section| node?.get(section)).flat_map(Node::entries);
+        let entries = entries
+            .take_while(|(key, _)| self.index.budget.spend_bytes(128 + key.name.len() + map.len()));
         entries.map(|(key, _)| key.name.clone()).collect()
     }
 
     /// Turns one key of a ConfigMap or Secret into a value object and returns its name.
     fn given(&mut self, is_secret: bool, namespace: &str, map: &str, key: &str) -> Option<String> {
+        let identity = (is_secret, namespace.to_owned(), map.to_owned(), key.to_owned());
+        if let Some(name) = self.given.get(&identity) {
+            return Some(name.clone());
+        }
         let bytes = self.value(is_secret, namespace, map, key)?;
         let node = self.maps.get(&(is_secret, namespace.to_owned(), map.to_owned()))?;
         let source = if stored::is_stored(&node.at) { Source::Stored } else { Source::Inline };
         let (namespace, name) = (namespace.to_owned(), format!("{map}.{key}"));
         let value = ValueObject { is_secret, namespace, name, bytes, source };
-        Some(values::add(&mut self.values, value))
+        let name = self.values.add(value);
+        self.given.insert(identity, name.clone());
+        Some(name)
     }
 }
 

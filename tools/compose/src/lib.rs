@@ -10,10 +10,15 @@
 //! as a person would write it). Objects of Kubernetes go from `yaml` to `schema`, `kube` and
 //! `write`. At the end, `unread` reports the keys that no stage has consumed.
 //!
-//! The example `differential` compares the results with those of `docker compose config`.
+//! Each limit applies before the work that it bounds, and `budget` bounds what grows faster than
+//! the input.
+//!
+//! The example `differential` compares the results with those of `docker compose config`,
+//! `mutations` does so for invalid values, also with kube-apiserver, and `growth` measures costs.
 
 mod allow;
 mod app;
+mod budget;
 mod canonical;
 mod clip;
 mod defaults;
@@ -25,6 +30,8 @@ mod dotenv;
 mod encoding;
 mod environment;
 mod flock;
+#[doc(hidden)]
+pub mod fuzz;
 mod health;
 mod host_access;
 mod kube;
@@ -35,6 +42,7 @@ mod mounts;
 mod names;
 mod networks;
 mod note;
+mod ordered;
 mod ports;
 mod routes;
 mod scalar;
@@ -46,6 +54,7 @@ mod tmpfs;
 mod unread;
 mod values;
 mod vars;
+mod verify;
 mod volume_name;
 mod volumes;
 mod words;

@@ -3,12 +3,14 @@
 mod extends;
 mod settings;
 
+use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 
-use compact::BTreeMap;
+use compact::{BTreeMap, BTreeSet};
 
 pub use self::settings::is_project;
 pub(crate) use self::settings::paths;
+use crate::budget::Budget;
 use crate::canonical::{self, Base, absolute};
 use crate::merge::{Tags, add_included, merge};
 use crate::scalar::truth;
@@ -44,6 +46,9 @@ pub(crate) struct Project {
     pub(crate) ignored_override: Option<PathBuf>,
     /// Each `include` and `extends`, which `root` no longer has.
     pub(crate) directives: Vec<(&'static str, Node)>,
+    pub(crate) budget: Budget,
+    /// The names in the flock of the volumes without `name:`, once they are needed.
+    pub(crate) private_volumes: OnceCell<BTreeSet<String>>,
 }
 
 impl Project {
@@ -57,7 +62,22 @@ impl Project {
 
     /// An entry of the top-level `volumes`.
     pub(crate) fn volume(&self, key: &str) -> Option<&Node> {
-        self.root.get("volumes")?.get(key)
+        self.declared("volumes", key)
+    }
+
+    /// An entry of a top-level section.
+    pub(crate) fn declared(&self, section: &str, key: &str) -> Option<&Node> {
+        self.root.get(section)?.get(key)
+    }
+
+    /// The services by their `container_name`.
+    pub(crate) fn containers(&self) -> BTreeMap<String, &(Key, Node)> {
+        let services = self.services().iter().rev();
+        services.filter_map(|it| Some((it.1.text_at("container_name")?, it))).collect()
+    }
+
+    pub(crate) fn service(&self, name: &str) -> Option<&(Key, Node)> {
+        self.root.get("services")?.entry(name)
     }
 
     /// A path, relative to the project's directory if it is in there.
@@ -77,6 +97,7 @@ struct Loader<'a> {
     namespace: String,
     read: usize,
     read_bytes: usize,
+    nodes: usize,
     copies: usize,
     directives: Vec<(&'static str, Node)>,
 }
@@ -129,7 +150,17 @@ pub(crate) fn load(
     // Checking and merging a value is not translating it.
     root.unconsume();
     let Loader { namespace: name, directives, .. } = loader;
-    Ok(Project { name, dir, root, vars, off, ignored_override, directives })
+    Ok(Project {
+        name,
+        dir,
+        root,
+        vars,
+        off,
+        ignored_override,
+        directives,
+        budget: Budget::default(),
+        private_volumes: OnceCell::new(),
+    })
 }
 
 /// A project's name as Docker Compose normalises it. Unlike a namespace, it keeps underscores.
@@ -154,7 +185,7 @@ pub(crate) fn objects(
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         documents.extend(
-            yaml::parse(&name, &text)?
+            yaml::parse_counted(&name, &text, &mut loader.nodes)?
                 .into_iter()
                 .filter(|document| !document.is_null())
                 .map(|document| (path.clone(), document)),
@@ -183,6 +214,7 @@ impl<'a> Loader<'a> {
             namespace: String::new(),
             read: 0,
             read_bytes: 0,
+            nodes: 0,
             copies: 0,
             directives: Vec::new(),
         }
@@ -200,16 +232,22 @@ impl<'a> Loader<'a> {
         let mut name = request.project.clone().or_else(|| by_variable.cloned());
         let mut former = name.clone();
         let filled = |value: &str| vars.fill(value).ok().filter(|name| !name.is_empty());
+        let mut nodes = 0;
         for path in paths.iter().rev() {
             if name.is_some() && former.is_some() {
                 break;
             }
             let text = self.text(path, None)?;
             let file = path.strip_prefix(dir).unwrap_or(path).display().to_string();
-            let documents = yaml::parse(&file, &text)?;
+            // These files are counted again when they are loaded.
+            let documents = yaml::parse_counted(&file, &text, &mut nodes)?;
             let mut values = documents.iter().filter_map(|root| root.get("name")?.literal());
             name = name.or_else(|| values.next_back().and_then(filled));
             former = former.or_else(|| name_line(&text).and_then(filled));
+        }
+        if name.as_ref().is_some_and(|name| name.len() > yaml::KEY_BYTES_MAX) {
+            let most = yaml::KEY_BYTES_MAX;
+            return Err(Error::new(format!("the project's name is longer than {most} bytes")));
         }
         let clean = absolute(dir, "", "");
         let of_dir = || clean.file_name().map(|name| name.to_string_lossy().into_owned());
@@ -325,7 +363,7 @@ impl<'a> Loader<'a> {
     ) -> Result<Vec<Document>, Error> {
         let text = self.text(path, at)?;
         let name = path.strip_prefix(scope.dir).unwrap_or(path).display().to_string();
-        let mut roots = yaml::parse(&name, &text)?;
+        let mut roots = yaml::parse_counted(&name, &text, &mut self.nodes)?;
         roots.retain(|root| !root.is_null());
         if roots.len() > DOCUMENTS_MAX {
             return Err(Error::new(format!("{name} has more than {DOCUMENTS_MAX} YAML documents")));
@@ -351,6 +389,7 @@ impl<'a> Loader<'a> {
             if !matches!(service.value, Value::Map(_) | Value::Null) {
                 return Err(not_a_service(key, service));
             }
+            shape::check_lengths(service)?;
             canonical::service(service, &base)?;
         }
         for section in ["secrets", "configs"] {
@@ -496,7 +535,9 @@ fn unfilled(at: &At, fault: Fault) -> Error {
         }
         Fault::Form(form) => Error::at(at, format!("`{form}` is not a valid variable reference"))
             .help("write `$$` for a literal `$`"),
-        Fault::TooLarge => Error::at(at, dotenv::EntryError::TooLarge.to_string()),
+        Fault::TooLarge | Fault::TooDeep => {
+            Error::at(at, dotenv::EntryError::from(fault).to_string())
+        }
     }
 }
 

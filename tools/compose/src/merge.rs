@@ -2,6 +2,8 @@
 
 use compact::{BTreeMap, btree_map::Entry};
 
+use crate::ordered::OrderedMap;
+use crate::schema::ENTRIES_MAX;
 use crate::yaml::{Key, Merge, Node, Value};
 
 /// The key of a mount or an `env_file` that keeps its path as it was before it was made absolute.
@@ -39,14 +41,14 @@ impl Tags {
     /// Removes the marked keys from a value that the document is about to override.
     pub(crate) fn clear(&self, base: &mut Node) {
         let Value::Map(map) = &mut base.value else { return };
-        map.retain_mut(|(key, node)| match self.0.get(&key.name) {
-            Some(Some(inner)) => {
+        for (key, inner) in &self.0 {
+            if let Some((inner, node)) = inner.as_ref().zip(map.value_mut(key)) {
                 inner.clear(node);
-                true
             }
-            Some(None) => false,
-            None => true,
-        });
+        }
+        if self.0.iter().any(|(key, inner)| inner.is_none() && map.entry(key).is_some()) {
+            map.retain(|(key, _)| !matches!(self.0.get(&key.name), Some(None)));
+        }
     }
 }
 
@@ -69,25 +71,24 @@ pub(crate) fn merge(base: &mut Node, over: Node, path: &[&str]) {
         (_, Value::Null) if !is_replaced => {}
         (Value::Map(map), Value::Map(more)) if !is_replaced => merge_maps(map, more, path),
         (Value::List(list), Value::List(more)) if !is_replaced => {
+            // A longer list is refused, or is not read.
+            let is_short = list.len() <= ENTRIES_MAX;
             list.extend(more);
-            deduplicate(list, path.last().copied().unwrap_or_default());
+            if is_short {
+                deduplicate(list, path.last().copied().unwrap_or_default());
+            }
         }
         (_, value) => *base = Node::new(&over.at, value),
     }
 }
 
-fn merge_maps(map: &mut Vec<(Key, Node)>, more: Vec<(Key, Node)>, path: &[&str]) {
-    let index = positions(map);
+fn merge_maps(map: &mut OrderedMap<Key, Node>, more: OrderedMap<Key, Node>, path: &[&str]) {
     for (key, node) in more {
-        match index.get(&key.name) {
-            Some(at) => merge(&mut map[*at].1, node, &[path, &[&key.name]].concat()),
+        match map.value_mut(&key.name) {
+            Some(old) => merge(old, node, &[path, &[&key.name]].concat()),
             None => map.push((key, node)),
         }
     }
-}
-
-fn positions(map: &[(Key, Node)]) -> BTreeMap<String, usize> {
-    map.iter().enumerate().map(|(at, (key, _))| (key.name.clone(), at)).collect()
 }
 
 /// Adds the services, volumes and other resources of an included project to a document. Where both
@@ -104,12 +105,12 @@ pub(crate) fn add_included(document: &mut Node, included: Node) {
             continue;
         };
         let Value::Map(entries) = node.value else { continue };
-        let index = positions(own);
+
         for (key, node) in entries {
-            match index.get(&key.name) {
-                Some(at) => {
-                    let over = std::mem::replace(&mut own[*at].1, node);
-                    merge(&mut own[*at].1, over, &[section, &key.name]);
+            match own.value_mut(&key.name) {
+                Some(old) => {
+                    let over = std::mem::replace(old, node);
+                    merge(old, over, &[section, &key.name]);
                 }
                 None => own.push((key, node)),
             }

@@ -6,7 +6,10 @@ mod local;
 mod node;
 mod system;
 
+use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
+
+use compact::BTreeSet;
 
 use crate::deployed::Container;
 use crate::load::{Project, is_true};
@@ -23,6 +26,19 @@ pub(crate) const KERNEL_PATH: &str =
 
 pub(crate) fn is_kernel_path(target: &str) -> bool {
     ["/proc", "/sys"].iter().any(|top| Path::new(target).starts_with(top))
+}
+
+/// The paths of a set that are at or below a directory.
+pub(crate) fn within<'a>(
+    paths: &'a BTreeSet<PathBuf>,
+    dir: &'a Path,
+) -> impl Iterator<Item = &'a PathBuf> {
+    paths.range(dir.to_owned()..).take_while(move |path| path.starts_with(dir))
+}
+
+/// Whether a set has this path, one above it or one below it.
+pub(crate) fn overlaps(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
+    path.ancestors().any(|dir| paths.contains(dir)) || within(paths, path).next().is_some()
 }
 
 /// One entry of a container's `mounts`.
@@ -48,6 +64,8 @@ pub(crate) fn note_host_path(at: &At, path: &Path, notes: &mut Notes) {
     notes.add(Weight::Lacking, "volumes", &path.display().to_string(), at, note);
 }
 
+/// The steps of the budget for one mount.
+const MOUNT_STEPS: usize = 100;
 /// A folder with at most this many small files becomes one config object per file.
 const FOLDER_FILES_MAX: usize = 16;
 const FOLDER_BYTES_MAX: u64 = 256 << 10;
@@ -167,6 +185,8 @@ pub(crate) struct Reader<'a, 'p> {
     pub(crate) project: &'a Project,
     pub(crate) request: &'a Request,
     pub(crate) directories: &'a mut Directories<'p>,
+    /// The sources of all writable bind mounts, once they are needed.
+    pub(crate) written: OnceCell<BTreeSet<PathBuf>>,
 }
 
 impl Reader<'_, '_> {
@@ -179,6 +199,12 @@ impl Reader<'_, '_> {
     ) -> Result<Vec<Mount>, Error> {
         let mut mounts = Vec::new();
         for item in service.get("volumes").map(Node::items).unwrap_or_default() {
+            // Each directory above a source gets a name, and is looked up.
+            let source = item.get("source").and_then(Node::literal).unwrap_or_default();
+            self.project
+                .budget
+                .spend(MOUNT_STEPS + source.matches('/').count() * source.len() / 16);
+            self.project.budget.check(&item.at)?;
             mounts.extend(self.one(name, item, notes)?);
         }
         Ok(mounts)

@@ -1,29 +1,34 @@
 //! The names of Compose services besides their own: in DNS, and as the host name of their pods.
 
+use std::cell::OnceCell;
+
 use compact::{BTreeMap, BTreeSet};
 
-use crate::app::{Cx, checked, invalid, name};
+use crate::app::{Cx, PARSE_STEPS, invalid, name};
+use crate::load::Project;
 use crate::note::Weight;
 use crate::write::{Document, Table};
 use crate::yaml::{At, Key, Node};
 use crate::{App, Error};
 
+/// By service, the names that `links` give it.
+pub(crate) fn links(project: &Project) -> BTreeMap<String, Vec<String>> {
+    let mut all = BTreeMap::<String, Vec<String>>::new();
+    for link in project.services().iter().flat_map(|(_, node)| node.strings_at("links")) {
+        if let Some((service, alias)) = link.split_once(':') {
+            all.entry(service.to_owned()).or_default().push(alias.to_owned());
+        }
+    }
+    all
+}
+
 impl Cx<'_> {
     /// Gives a pod every name that Docker resolves to one of its services.
     pub(crate) fn add_names(&mut self, pod: &Key, document: &mut Document) {
-        let is_member = |service: &str| {
-            self.parts.of.get(service).is_some_and(|it| it.pod == pod.name && !it.is_init)
-        };
+        let members = self.parts.members(&pod.name).filter(|it| !self.parts.of[*it].is_init);
         let mut names = BTreeSet::new();
-        for (key, node) in self.project.services() {
-            let links = node.strings_at("links");
-            let links = links.iter().filter_map(|link| link.split_once(':'));
-            names.extend(
-                links.filter(|(service, _)| is_member(service)).map(|(_, it)| it.to_owned()),
-            );
-            if !is_member(&key.name) {
-                continue;
-            }
+        for (key, node) in members.filter_map(|it| self.project.service(it)) {
+            names.extend(self.links.get(&key.name).into_iter().flatten().cloned());
             let networks = node.get("networks").map(Node::entries).unwrap_or_default();
             names.extend(networks.iter().flat_map(|(_, network)| network.strings_at("aliases")));
             let [container, host, domain] = ["container_name", "hostname", "domainname"]
@@ -39,7 +44,8 @@ impl Cx<'_> {
         }
         let is_own = |alias: &String| alias.replace('_', "-") == name(&pod.name);
         let is_valid = |alias: &String| {
-            invalid("service", Table::default().with("aliases", vec![alias.clone()])).is_none()
+            let aliases = Table::default().with("aliases", vec![alias.clone()]);
+            self.project.budget.spend(PARSE_STEPS) && invalid("service", aliases).is_none()
         };
         let names = names.iter().map(|alias| alias.to_ascii_lowercase());
         let names = BTreeSet::from_iter(names.filter(|alias| !is_own(alias) && is_valid(alias)));
@@ -73,6 +79,19 @@ impl Cx<'_> {
     /// Aliases that are also apps, so that other namespaces and scripts can name them.
     pub(crate) fn aliases(&mut self, apps: &[App]) -> Result<Vec<App>, Error> {
         let mut found: BTreeMap<String, (String, Key)> = BTreeMap::new();
+        let (taken, words) =
+            (BTreeSet::from_iter(apps.iter().map(|app| &app.name)), OnceCell::new());
+        let is_used = |text: &str, pod: &str| {
+            let words = words.get_or_init(|| apps_by_word(apps));
+            let lists =
+                text.split(is_separator).filter(|it| !it.is_empty()).map(|it| words.get(it));
+            let fewest = lists.min_by_key(|list| list.map_or(0, Vec::len)).flatten();
+            fewest.into_iter().flatten().any(|app| {
+                app.name != pod
+                    && self.project.budget.spend(app.text.len() / 256)
+                    && mentions(&app.text, text)
+            })
+        };
         for (key, node) in self.project.services() {
             let part = &self.parts.of[&key.name];
             if part.is_init {
@@ -81,7 +100,7 @@ impl Cx<'_> {
             let pod = name(&part.pod);
             let mut add = |alias: &str, at: &At| {
                 let alias = name(alias);
-                if !alias.is_empty() && alias != pod && !apps.iter().any(|app| app.name == alias) {
+                if !alias.is_empty() && alias != pod && !taken.contains(&alias) {
                     let key = Key { name: alias.clone(), at: at.clone() };
                     found.entry(alias).or_insert((pod.clone(), key));
                 }
@@ -95,14 +114,11 @@ impl Cx<'_> {
             for word in ["container_name", "hostname"] {
                 let Some(value) = node.get(word) else { continue };
                 let text = value.scalar().unwrap_or_default();
-                let is_used = |app: &App| app.name != pod && mentions(&app.text, &text);
-                if apps.iter().any(is_used) {
+                if is_used(&text, &pod) {
                     add(&text, &value.at);
                 }
             }
-            if part.pod != key.name
-                && apps.iter().any(|app| app.name != pod && mentions(&app.text, &key.name))
-            {
+            if part.pod != key.name && is_used(&key.name, &pod) {
                 add(&key.name, &key.at);
             }
         }
@@ -112,7 +128,7 @@ impl Cx<'_> {
                 let Some((service, alias)) = text.split_once(':') else { continue };
                 let Some(part) = self.parts.of.get(service) else { continue };
                 let alias = name(alias);
-                if alias != name(&part.pod) && !apps.iter().any(|app| app.name == alias) {
+                if alias != name(&part.pod) && !taken.contains(&alias) {
                     let key = Key { name: alias.clone(), at: key.at.clone() };
                     found.entry(alias).or_insert((name(&part.pod), key));
                 }
@@ -122,20 +138,38 @@ impl Cx<'_> {
             let mut document = Document::default();
             document.top.set("app", format!("{}/{alias}", self.project.name));
             document.table("service").push("apps", format!("app == {pod}"));
-            checked(&key, &document)
+            self.project.budget.spend(PARSE_STEPS);
+            self.verifier.app(&key, None, &document)
         };
         found.into_iter().map(alias).collect()
     }
 }
 
+fn is_separator(c: char) -> bool {
+    !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_')
+}
+
+/// The apps whose specs contain each word.
+fn apps_by_word(apps: &[App]) -> BTreeMap<&str, Vec<&App>> {
+    let mut words = BTreeMap::<&str, Vec<&App>>::new();
+    for app in apps {
+        for word in app.text.split(is_separator).filter(|word| !word.is_empty()) {
+            let list = words.entry(word).or_default();
+            if list.last().is_none_or(|last| !std::ptr::eq(*last, app)) {
+                list.push(app);
+            }
+        }
+    }
+    words
+}
+
 /// Whether a text contains `word` as a host name.
 fn mentions(text: &str, word: &str) -> bool {
-    let part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     !word.is_empty()
         && text.match_indices(word).any(|(at, _)| {
             let before = text[..at].chars().next_back();
             let after = text[at + word.len()..].chars().next();
-            !before.is_some_and(part) && !after.is_some_and(part)
+            before.is_none_or(is_separator) && after.is_none_or(is_separator)
         })
 }
 

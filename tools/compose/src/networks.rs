@@ -8,6 +8,7 @@ use compact::{BTreeMap, BTreeSet};
 use crate::Flock;
 use crate::allow::{self, Cidr, Peer, Rule};
 use crate::app::name;
+use crate::budget::Budget;
 use crate::depends::Parts;
 use crate::load::{Project, is_true};
 use crate::note::Notes;
@@ -63,6 +64,7 @@ impl Attachment {
 pub(crate) struct Networks<'a> {
     namespace: &'a str,
     flock: &'a Flock,
+    budget: &'a Budget,
     pods: BTreeMap<String, Attachment>,
 }
 
@@ -77,7 +79,7 @@ impl<'a> Networks<'a> {
                 pods.entry(pod.clone()).or_default().add(project, service);
             }
         }
-        Self { namespace: &project.name, flock, pods }
+        Self { namespace: &project.name, flock, budget: &project.budget, pods }
     }
 
     /// Adds the rules of a pod to its spec, which has its `[[publish]]` entries already.
@@ -91,6 +93,9 @@ impl<'a> Networks<'a> {
             allow::set(document, "from", &[]);
             allow::set(document, "to", &[]);
             note("network_mode: none", "[allow] blocks all traffic, except to the pod's own node");
+            return;
+        }
+        if !self.budget.spend(self.pods.len() * (own.networks.len() + 2) / 4) {
             return;
         }
         let others =

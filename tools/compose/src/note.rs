@@ -28,6 +28,8 @@ const NAMES_MAX: usize = 100_000;
 const TEXT_BYTES_MAX: usize = 2000;
 /// The same for a name or a path in [`Note::of`].
 const NAME_BYTES_MAX: usize = 256;
+/// Keys that the one note on needless keys lists.
+pub(crate) const NEEDLESS_MAX: usize = 200;
 /// Notes that a refusal lists. It counts the others.
 const REFUSED_MAX: usize = 50;
 

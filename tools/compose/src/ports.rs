@@ -55,8 +55,8 @@ fn split(text: &str) -> Option<Parts<'_>> {
 }
 
 /// The ports that neither the flock nor a fixed entry of the project has.
-pub(crate) fn unused<'a>(flock: &'a Flock, project: &Project) -> FreePorts<'a> {
-    let mut free = FreePorts::new(flock);
+pub(crate) fn unused<'a>(flock: &'a Flock, project: &'a Project) -> FreePorts<'a> {
+    let mut free = FreePorts::new(flock, &project.budget);
     for item in project.services().iter().flat_map(|(_, service)| service.items_at("ports")) {
         if let Some(port) = item.text_at("published").and_then(|port| port.parse().ok()) {
             free.taken.insert((port, item.text_at("protocol").as_deref() != Some("udp")));

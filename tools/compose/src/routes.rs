@@ -17,14 +17,28 @@ pub(crate) use route::{
 
 use crate::load::Project;
 use crate::note::{Notes, Weight};
+use crate::ports;
+use crate::values::Values;
 use crate::write::Table;
 use crate::yaml::Node;
-use crate::{ValueObject, ports};
 
 const WEB_PORTS: [u16; 2] = [80, 443];
 
 /// Labels or other settings. Their keys are in lower case, unless it is said otherwise.
 pub(crate) type Labels = BTreeMap<String, String>;
+
+/// The labels whose keys begin with a prefix.
+fn with_prefix<'a>(
+    labels: &'a Labels,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a String, &'a String)> {
+    labels.range(prefix.to_owned()..).take_while(move |(key, _)| key.starts_with(prefix))
+}
+
+/// The steps of the budget for copying labels.
+pub(crate) fn steps<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> usize {
+    labels.into_iter().map(|(key, value)| 2 + (key.len() + value.len()) / 8).sum()
+}
 
 /// The routes of a project.
 #[derive(Default)]
@@ -41,33 +55,34 @@ pub(crate) fn reads(label: &str) -> bool {
 }
 
 impl Routes {
-    pub(crate) fn read(
-        project: &Project,
-        notes: &mut Notes,
-        values: &mut Vec<ValueObject>,
-    ) -> Self {
+    pub(crate) fn read(project: &Project, notes: &mut Notes, values: &mut Values) -> Self {
         let (mut routes, services) = (Self::default(), project.services());
+        let budget = &project.budget;
         let nodes = || services.iter().map(|(_, node)| node);
         let all_labels: Labels = nodes().flat_map(|node| lower_case(labels(node))).collect();
         let proxy: Labels = nodes().filter(|node| is_proxy(node)).flat_map(flags).collect();
-        let traefik = traefik::Project { labels: &all_labels, proxy: &proxy };
+        let traefik = traefik::Project { labels: &all_labels, proxy: &proxy, budget };
         let routers = nodes()
             .map(|node| traefik.routes(&lower_case(labels(node)).collect(), default_port(node)));
         let routers = Vec::from_iter(routers);
-        let all_routers = Vec::from_iter(routers.iter().flatten().flatten().cloned());
+        let guards = traefik::Guards::new(routers.iter().flatten().flatten());
         let obstacle = services.iter().find_map(|(key, node)| obstacle(&key.name, node));
         for ((key, node), routers) in services.iter().zip(routers) {
             routes.proxies.extend(is_proxy(node).then(|| key.name.clone()));
             for (source, found) in [
-                ("labels: traefik", routers.and_then(|own| traefik::effective(own, &all_routers))),
-                ("labels: caddy", caddy::routes(&labels(node))),
+                (
+                    "labels: traefik",
+                    routers.and_then(|own| traefik::effective(own, &guards, budget)),
+                ),
+                ("labels: caddy", caddy::routes(&labels(node), budget)),
                 ("x-ports", items(node, "x-ports").iter().map(x_port).collect()),
             ] {
                 if found.as_ref().is_ok_and(Vec::is_empty) {
                     continue;
                 }
                 let mut entries = routes.of(&key.name);
-                let mut secrets = Secrets { values, namespace: &project.name, owner: &key.name };
+                let mut secrets =
+                    Secrets { values, budget, namespace: &project.name, owner: &key.name };
                 let found = obstacle.clone().map_or(found, Err);
                 match found.and_then(|found| publish(&found, &mut entries, &mut secrets)) {
                     Ok(()) => {

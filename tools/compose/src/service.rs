@@ -1,9 +1,9 @@
 //! Translates the keys of one Compose service.
 
 use sched::spec::host_access::{NETWORK, PID, PRIVILEGED};
-use sched::spec::{template, units};
+use sched::spec::{PUBLISH_MAX, template, units};
 
-use crate::app::{Cx, caps, name, sysctl};
+use crate::app::{Cx, PARSE_STEPS, caps, name, sysctl};
 use crate::environment::environment;
 use crate::mounts::{From, files, mount_entry};
 use crate::note::{DOCKER_SOCKET, SANDBOX, SECCOMP, SECURITY_MODULES, Weight, is_sandbox};
@@ -98,6 +98,7 @@ pub(crate) fn container(cx: &mut Cx<'_>, scope: &mut Scope<'_>) -> Result<Contai
     for (key, value) in node.entries() {
         other(cx, scope, &mut container.table, key, value)?;
     }
+    cx.project.budget.spend(PARSE_STEPS * node.items_at("cap_add").len());
     caps(&mut cx.notes, service, (node.get("cap_add"), node.get("cap_drop")), &mut container.table);
     scope.document.publish.extend(cx.routes.of(service));
     mounts(cx, scope, &mut container.table)?;
@@ -225,8 +226,8 @@ fn other(
             cx.notes.add(Weight::Blocker, name, service, &key.at, DOCKER_SOCKET);
         }
         "tty" | "stdin_open" | "use_api_socket" => {}
-        "stop_signal" => stop(table, "signal", text.trim_start_matches("SIG")),
-        "stop_grace_period" => stop(table, "grace", &duration(value)?),
+        "stop_signal" => table.set_in("stop", "signal", text.trim_start_matches("SIG")),
+        "stop_grace_period" => table.set_in("stop", "grace", duration(value)?),
         "mem_limit" | "cpus" | "cpu_count" | "cpu_quota" | "cpu_shares" | "shm_size"
             if text.parse::<f64>().is_ok_and(|unlimited| unlimited <= 0.0) => {}
         "mem_limit" => table.set("memory", size(value)?),
@@ -284,6 +285,7 @@ fn other(
         "blkio_config" => blkio(value, table)?,
         "pid" | "ipc" => namespace(cx, service, key, &text, scope.document),
         "sysctls" => {
+            cx.project.budget.spend(PARSE_STEPS * value.entries().len());
             for (key, value) in value.entries() {
                 sysctl(&mut cx.notes, service, &key.name, value, scope.document);
             }
@@ -328,14 +330,6 @@ fn oom_score_adj(
     }
     table.set("oom_score_adj", if is_negative { 0 } else { number(value)? });
     Ok(())
-}
-
-fn stop(table: &mut Table, key: &str, value: &str) {
-    let stop = match table.get("stop") {
-        Some(Toml::Table(stop)) => stop.clone(),
-        _ => Table::default(),
-    };
-    table.set("stop", stop.with(key, value));
 }
 
 pub(crate) fn number(node: &Node) -> Result<u64, Error> {
@@ -456,7 +450,10 @@ fn publish(cx: &mut Cx<'_>, service: &str, value: &Node, document: &mut Document
             table.set("protocol", "udp");
         }
         ports::bind(&mut table, &address, service, &item.at, &mut cx.notes);
-        if !document.publish.iter().any(|other| covers(other, &table)) {
+        // A list that is too long is refused, unless a range replaces its entries.
+        if document.publish.len() > PUBLISH_MAX && !is_range {
+            document.publish.push(table);
+        } else if !document.publish.iter().any(|other| covers(other, &table)) {
             document.publish.retain(|other| !covers(&table, other));
             document.publish.push(table);
         }
@@ -560,11 +557,7 @@ fn hosts(value: &Node, document: &mut Document) {
         // A spec has one address for each name.
         let address = address.items().first().unwrap_or(address).scalar().unwrap_or_default();
         let address = address.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let hosts = match document.top.get("hosts") {
-            Some(Toml::Table(hosts)) => hosts.clone(),
-            _ => Table::default(),
-        };
-        document.top.set("hosts", hosts.with(&key.name, address));
+        document.top.set_in("hosts", &key.name, address);
     }
 }
 

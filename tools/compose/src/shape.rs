@@ -77,15 +77,25 @@ const TEXTS: [&str; 27] = [
     "working_dir",
 ];
 
-/// Checks the lengths of a merged service's lists and maps.
+/// The length of a short form, such as a command line. Each of its parts becomes a value.
+const SHORT_FORM_BYTES_MAX: usize = 128 << 10;
+
+/// Checks the lengths of a service's lists, maps and short forms, before and after merging.
 pub(crate) fn check_lengths(service: &Node) -> Result<(), Error> {
-    let is_free = |name: &str| {
-        name.starts_with("x-")
-            || matches!(name, "annotations" | "environment" | "expose" | "labels")
-    };
-    for (key, node) in service.entries().iter().filter(|(key, _)| !is_free(&key.name)) {
+    for (key, node) in service.entries().iter().filter(|(key, _)| !key.name.starts_with("x-")) {
         if node.items().len().max(node.entries().len()) > ENTRIES_MAX {
             let message = format!("`{}` has more than {ENTRIES_MAX} entries", key.name);
+            return Err(Error::at(&key.at, message));
+        }
+        let short_forms = match key.name.as_str() {
+            "command" | "entrypoint" => std::slice::from_ref(node),
+            "volumes" => node.items(),
+            _ => &[],
+        };
+        if short_forms.iter().filter_map(Node::literal).map(str::len).sum::<usize>()
+            > SHORT_FORM_BYTES_MAX
+        {
+            let message = format!("`{}` is longer than {SHORT_FORM_BYTES_MAX} bytes", key.name);
             return Err(Error::at(&key.at, message));
         }
     }

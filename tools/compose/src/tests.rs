@@ -7,6 +7,7 @@ mod edits;
 mod fields;
 mod invalid;
 mod isolation;
+mod limits;
 mod manifests;
 mod meaning;
 mod mounts;
@@ -16,48 +17,20 @@ mod scheduling;
 mod values;
 mod volumes;
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use compact::BTreeMap;
 use sched::Spec;
 use sched::spec::{Container, Restart, Role, VolumeKind};
 
 use super::*;
-
-/// Files in memory, by their absolute paths.
-#[derive(Default)]
-struct Memory(BTreeMap<PathBuf, Vec<u8>>);
+use crate::fuzz::Memory;
 
 impl Memory {
     fn new(files: &[(&str, &str)]) -> Self {
         let file =
             |(path, text): &(&str, &str)| (Path::new("/shop").join(path), text.as_bytes().to_vec());
         Self(files.iter().map(file).collect())
-    }
-}
-
-impl Files for Memory {
-    fn read(&self, path: &Path, most: usize) -> io::Result<Vec<u8>> {
-        let bytes = self.0.get(path).ok_or(io::ErrorKind::NotFound)?;
-        if bytes.len() > most { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.clone()) }
-    }
-
-    fn stat(&self, path: &Path) -> Option<Entry> {
-        if let Some(bytes) = self.0.get(path) {
-            let mode = if path.extension().is_some_and(|e| e == "key") { 0o600 } else { 0o644 };
-            return Some(Entry::File { bytes: bytes.len() as u64, mode });
-        }
-        self.0.keys().any(|other| other.starts_with(path)).then_some(Entry::Directory)
-    }
-
-    fn names(&self, path: &Path) -> io::Result<Vec<String>> {
-        let first = |other: &PathBuf| {
-            let name = other.strip_prefix(path).ok()?.components().next()?;
-            Some(name.as_os_str().to_string_lossy().into_owned())
-        };
-        let names: compact::BTreeSet<String> = self.0.keys().filter_map(first).collect();
-        Ok(names.into_iter().collect())
     }
 }
 

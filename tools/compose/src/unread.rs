@@ -7,15 +7,17 @@
 pub(crate) mod compose;
 pub(crate) mod kubernetes;
 
-use compact::BTreeSet;
+use compact::{BTreeMap, BTreeSet};
 
-use crate::note::{Notes, Weight};
+use crate::note::{NEEDLESS_MAX, Notes, Weight};
 use crate::yaml::{At, Node, Value};
 
 /// Unknown keys that get a note of their own. Further ones share one.
 const UNKNOWN_MAX: usize = 200;
 /// Longer keys and values are truncated in a path.
 const SEGMENT_BYTES_MAX: usize = 100;
+const PATH_BYTES_MAX: usize = 400;
+const IGNORED: &str = "not supported here, and ignored";
 /// Maps whose keys are names. Paths leave those out.
 const NAMED: [&str; 2] = [".service.networks", ".service.depends_on"];
 
@@ -38,7 +40,8 @@ pub(crate) type Rules = &'static [(&'static str, Effect)];
 
 /// A search for the unread keys of one input.
 pub(crate) struct Audit<'a> {
-    rules: Vec<(String, Effect)>,
+    /// By pattern, each with its rank.
+    rules: BTreeMap<&'static str, (usize, Effect)>,
     notes: &'a mut Notes,
     unknown: BTreeSet<String>,
     /// The keys with [`Effect::Needless`].
@@ -47,8 +50,9 @@ pub(crate) struct Audit<'a> {
 
 impl<'a> Audit<'a> {
     pub(crate) fn new(rules: Rules, notes: &'a mut Notes) -> Self {
-        let rules = rules.iter().flat_map(|(patterns, effect)| {
-            patterns.split_whitespace().map(|pattern| (format!(".{pattern}"), *effect))
+        // Of equal patterns, the one that is inserted last stays.
+        let rules = rules.iter().enumerate().rev().flat_map(|(rank, (patterns, effect))| {
+            patterns.split_whitespace().map(move |pattern| (pattern, (rank, *effect)))
         });
         Self { rules: rules.collect(), notes, unknown: BTreeSet::new(), needless: BTreeSet::new() }
     }
@@ -63,12 +67,19 @@ impl<'a> Audit<'a> {
         if !has_unread(node) {
             return;
         }
+        // No field is that deep, so the rest needs no look.
+        if path.len() > PATH_BYTES_MAX {
+            return self.notes.add(Weight::Lacking, "further keys", of, at, IGNORED);
+        }
         let with_value = match &node.value {
             Value::Plain(text) | Value::Text(text) => format!("{path}={}", truncated(text)),
             _ => String::new(),
         };
-        let mut rules = self.rules.iter();
-        let rule = rules.find(|(end, _)| path.ends_with(end) || with_value.ends_with(end));
+
+        let ends = [path, &with_value].into_iter().flat_map(|text| {
+            text.match_indices('.').filter_map(|(at, _)| self.rules.get(&text[at + 1..]))
+        });
+        let rule = ends.min_by_key(|(rank, _)| *rank);
         // These kinds would add nothing to the name of the service or workload.
         let key = [".service.", ".pod.", ".container.", ".file.", "."]
             .iter()
@@ -76,6 +87,7 @@ impl<'a> Audit<'a> {
             .unwrap_or(path);
         match (rule.map(|(_, effect)| *effect), &node.value) {
             (Some(Effect::None), _) => {}
+            (Some(Effect::Needless), _) if self.needless.len() >= NEEDLESS_MAX => {}
             (Some(Effect::Needless), _) => drop(self.needless.insert(key.to_owned())),
             (Some(Effect::Differs(text)), _) => self.notes.add(Weight::Differs, key, of, at, text),
             (Some(Effect::Lacking(text)), _) => self.notes.add(Weight::Lacking, key, of, at, text),
@@ -93,7 +105,7 @@ impl<'a> Audit<'a> {
                     self.unknown.insert(key.to_owned());
                 }
                 let key = if self.unknown.contains(key) { key } else { "further keys" };
-                self.notes.add(Weight::Lacking, key, of, at, "not supported here, and ignored");
+                self.notes.add(Weight::Lacking, key, of, at, IGNORED);
             }
         }
     }

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use compact::BTreeMap;
+
 use crate::app::Cx;
 use crate::load::{INCLUDED_VALUE, is_true};
 use crate::mounts::Mount;
@@ -36,27 +38,51 @@ pub(crate) fn check_size(value: &ValueObject) -> Result<(), Error> {
     Ok(())
 }
 
-/// Adds a value unless it is there, and returns its valid name.
-///
-/// Two names can become one by being shortened or having characters replaced. The later value then
-/// gets a hash of its full name as a suffix.
-pub(crate) fn add(values: &mut Vec<ValueObject>, mut value: ValueObject) -> String {
-    let mut hash = sched::hash::stable(&[value.name.as_bytes()]) as u32;
-    let stem = value_name(&value.name);
-    value.name.clone_from(&stem);
-    loop {
-        let place = (value.is_secret, &value.namespace, &value.name);
-        match values.iter().find(|other| (other.is_secret, &other.namespace, &other.name) == place)
-        {
-            Some(other) if other.bytes == value.bytes => return value.name,
-            Some(_) => value.name = format!("{stem:.0$}-{hash:08x}", NAME_BYTES_MAX - 9),
-            None => break,
-        }
-        hash = hash.wrapping_add(1);
+/// The secrets and configs of a conversion.
+#[derive(Default)]
+pub(crate) struct Values {
+    pub(crate) list: Vec<ValueObject>,
+    /// Positions by namespace, name, and whether it is a secret.
+    index: BTreeMap<(String, String, bool), usize>,
+}
+
+impl Values {
+    fn get(&self, namespace: &str, name: &str, is_secret: bool) -> Option<&ValueObject> {
+        self.list.get(*self.index.get(&(namespace.into(), name.into(), is_secret))?)
     }
-    let name = value.name.clone();
-    values.push(value);
-    name
+
+    fn push(&mut self, value: ValueObject) {
+        let key = (value.namespace.clone(), value.name.clone(), value.is_secret);
+        self.index.entry(key).or_insert(self.list.len());
+        self.list.push(value);
+    }
+
+    /// Adds a value unless it is there, and returns its valid name.
+    ///
+    /// Two names can become one by being shortened or having characters replaced. The later value
+    /// then gets a hash of its full name as a suffix.
+    pub(crate) fn add(&mut self, mut value: ValueObject) -> String {
+        let mut hash = sched::hash::stable(&[value.name.as_bytes()]) as u32;
+        let stem = value_name(&value.name);
+        value.name.clone_from(&stem);
+        while let Some(other) = self.get(&value.namespace, &value.name, value.is_secret) {
+            if other.bytes == value.bytes {
+                return value.name;
+            }
+            value.name = format!("{stem:.0$}-{hash:08x}", NAME_BYTES_MAX - 9);
+            hash = hash.wrapping_add(1);
+        }
+        let name = value.name.clone();
+        self.push(value);
+        name
+    }
+
+    /// Removes all but the first values.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        for value in self.list.drain(len..) {
+            self.index.remove(&(value.namespace, value.name, value.is_secret));
+        }
+    }
 }
 
 impl Cx<'_> {
@@ -87,6 +113,9 @@ impl Cx<'_> {
                         return;
                     }
                 };
+                if !self.project.budget.spend_bytes(bytes.len()) {
+                    return;
+                }
                 let value = self.free_name(path);
                 let source = Source::File(path.to_owned());
                 let namespace = self.project.name.clone();
@@ -123,9 +152,14 @@ impl Cx<'_> {
         let free = |name: &String| {
             !name.is_empty()
                 && name != "network"
-                && !self.values.iter().any(|value| value.name == *name)
+                && [true, false]
+                    .iter()
+                    .all(|it| self.values.get(&self.project.name, name, *it).is_none())
         };
-        named.into_iter().find(free).unwrap_or_else(|| format!("file-{}", self.values.len() + 1))
+        named
+            .into_iter()
+            .find(free)
+            .unwrap_or_else(|| format!("file-{}", self.values.list.len() + 1))
     }
 
     /// Translates a service's `secrets` or `configs`, which the file declares at its top level.
@@ -140,8 +174,8 @@ impl Cx<'_> {
         for item in value.items() {
             let text = |key: &str| item.get(key).and_then(Node::scalar);
             let source = text("source").unwrap_or_default();
-            let declared = self.project.section(section).iter().find(|(key, _)| key.name == source);
-            let Some((_, declared)) = declared else {
+            let declared = self.project.declared(section, &source);
+            let Some(declared) = declared else {
                 let error = Error::at(
                     &item.at,
                     format!("`{source}` is not declared in `{section}` of the file"),
@@ -198,6 +232,10 @@ impl Cx<'_> {
             self.notes.add(Weight::Lacking, &format!("{word}s: external"), service, &node.at, note);
             return Ok(value);
         }
+        let key = (is_secret, name.to_owned());
+        if let Some(value) = self.declared.get(&key) {
+            return Ok(value.clone());
+        }
         let (bytes, source) = if let Some(path) = text("file") {
             let path = PathBuf::from(path);
             let bytes = self.files.read(&path, value_bytes_max(is_secret)).map_err(|e| {
@@ -229,7 +267,11 @@ impl Cx<'_> {
             ));
         };
         let (namespace, name) = (self.project.name.clone(), name.to_owned());
-        Ok(add(&mut self.values, ValueObject { is_secret, namespace, name, bytes, source }))
+        self.project.budget.spend_bytes(bytes.len());
+        self.project.budget.check(&node.at)?;
+        let value = self.values.add(ValueObject { is_secret, namespace, name, bytes, source });
+        self.declared.insert(key, value.clone());
+        Ok(value)
     }
 }
 

@@ -6,7 +6,9 @@ use std::rc::Rc;
 use compact::{BTreeMap, BTreeSet};
 
 /// The deepest nesting of defaults.
-const DEPTH_MAX: usize = 16;
+pub(crate) const DEPTH_MAX: usize = 16;
+/// Unset variables that are remembered for a note.
+const UNSET_MAX: usize = 200;
 /// The characters of an invalid reference that its error shows.
 const SHOWN_MAX: usize = 100;
 /// What the variables of a project may expand to: forty lines that each double a value would
@@ -33,6 +35,8 @@ pub(crate) enum Fault {
     Form(String),
     /// [`EXPANSION_BYTES_MAX`] is used up.
     TooLarge,
+    /// Defaults are nested deeper than [`DEPTH_MAX`].
+    TooDeep,
 }
 
 impl Vars {
@@ -138,7 +142,10 @@ impl Interpolation<'_> {
 
     fn value(&self, name: &str) -> Result<String, Fault> {
         Ok(self.get(name)?.unwrap_or_else(|| {
-            self.vars.unset.borrow_mut().insert(name.to_owned());
+            let mut unset = self.vars.unset.borrow_mut();
+            if unset.len() < UNSET_MAX {
+                unset.insert(name.to_owned());
+            }
             String::new()
         }))
     }
@@ -169,8 +176,11 @@ impl Interpolation<'_> {
     fn braced(&self, reference: &str, depth: usize) -> Result<String, Fault> {
         let invalid = || invalid_form(reference, "}");
         let (name, modifier) = reference.split_at(name_end(reference));
-        if name.is_empty() || (depth >= DEPTH_MAX && !modifier.is_empty()) {
+        if name.is_empty() {
             return Err(invalid());
+        }
+        if depth >= DEPTH_MAX && !modifier.is_empty() {
+            return Err(Fault::TooDeep);
         }
         if modifier.is_empty() {
             return self.value(name);
@@ -224,6 +234,6 @@ mod tests {
         let missing = filled("a ${EMPTY:?no $SET}");
         assert_eq!(missing, Err(Fault::Missing { name: "EMPTY".into(), message: "no v".into() }));
         let deep = format!("{}x{}", "${N:-".repeat(50), "}".repeat(50));
-        assert!(matches!(filled(&deep), Err(Fault::Form(_))));
+        assert_eq!(filled(&deep), Err(Fault::TooDeep));
     }
 }

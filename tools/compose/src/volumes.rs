@@ -21,7 +21,7 @@ use self::entry_names::EntryNames;
 use crate::depends::Parts;
 use crate::deployed::Container;
 use crate::load::Project;
-use crate::mounts::{From, Mount, Reader, files::add_volumes};
+use crate::mounts::{From, Mount, Reader, files::add_volumes, within};
 use crate::note::{Notes, Weight};
 use crate::write::Table;
 use crate::yaml::At;
@@ -161,7 +161,13 @@ impl<'a> Volumes<'a> {
         notes: &mut Notes,
     ) -> Result<Self, Error> {
         let mut directories = Directories::new(project, request);
-        let mut reader = Reader { files, project, request, directories: &mut directories };
+        let mut reader = Reader {
+            files,
+            project,
+            request,
+            directories: &mut directories,
+            written: Default::default(),
+        };
         let mut mounts = Mounts::new();
         for (key, service) in project.services() {
             mounts.insert(key.name.clone(), reader.of(&key.name, service, notes)?);
@@ -218,7 +224,7 @@ impl<'a> Volumes<'a> {
             let share = share.and_then(|s| s.unless_on_disk(&request.flock, has_data, &at, notes));
             if let (Source::Directory(path) | Source::File(path), Some(identity)) =
                 (&source, &identity)
-                && directories.copied.iter().any(|copied| copied.starts_with(path))
+                && within(&directories.copied, path).next().is_some()
             {
                 volumes.copies.insert(identity.owner.clone(), path.clone());
             }

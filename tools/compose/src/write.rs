@@ -2,6 +2,10 @@
 
 use std::fmt::Write as _;
 
+use sched::spec::{PUBLISH_MAX, VOLUMES_MAX};
+
+use crate::ordered::OrderedMap;
+
 const ENV: &str = "[container.env]";
 /// A line longer than this is broken.
 const WIDTH: usize = 110;
@@ -18,6 +22,15 @@ pub(crate) enum Toml {
 }
 
 impl Toml {
+    fn size_bytes(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len() + 2,
+            Self::List(list) => list.iter().map(|item| item.size_bytes() + 1).sum(),
+            Self::Table(table) => table.size_bytes(),
+            _ => 1,
+        }
+    }
+
     /// A quantity given in thousandths.
     pub(crate) fn milli(milli: u64) -> Self {
         match milli % 1000 {
@@ -29,7 +42,7 @@ impl Toml {
 
 /// Keys in the order in which they are written.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Table(pub(crate) Vec<(String, Toml)>);
+pub(crate) struct Table(pub(crate) OrderedMap<String, Toml>);
 
 impl From<&str> for Toml {
     fn from(text: &str) -> Self {
@@ -73,7 +86,7 @@ impl Table {
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&Toml> {
-        self.0.iter().find(|(k, _)| k == key).map(|(_, value)| value)
+        self.0.entry(key).map(|(_, value)| value)
     }
 
     pub(crate) fn text(&self, key: &str) -> Option<&str> {
@@ -90,18 +103,31 @@ impl Table {
     /// Sets a key, replacing any old value.
     pub(crate) fn set(&mut self, key: &str, value: impl Into<Toml>) {
         let value = value.into();
-        match self.0.iter_mut().find(|(k, _)| k == key) {
-            Some((_, old)) => *old = value,
+        match self.0.value_mut(key) {
+            Some(old) => *old = value,
             None => self.0.push((key.to_owned(), value)),
         }
     }
 
     /// Adds to a list.
     pub(crate) fn push(&mut self, key: &str, value: impl Into<Toml>) {
-        match self.0.iter_mut().find(|(k, _)| k == key) {
-            Some((_, Toml::List(list))) => list.push(value.into()),
+        match self.0.value_mut(key) {
+            Some(Toml::List(list)) => list.push(value.into()),
             _ => self.set(key, Toml::List(vec![value.into()])),
         }
+    }
+
+    /// Sets a key of the table at `table`.
+    pub(crate) fn set_in(&mut self, table: &str, key: &str, value: impl Into<Toml>) {
+        match self.0.value_mut(table) {
+            Some(Toml::Table(inner)) => inner.set(key, value),
+            _ => self.set(table, Self::default().with(key, value)),
+        }
+    }
+
+    /// At most the length of its text.
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.0.iter().map(|(key, value)| key.len() + 3 + value.size_bytes()).sum()
     }
 
     pub(crate) fn with(mut self, key: &str, value: impl Into<Toml>) -> Self {
@@ -137,24 +163,42 @@ impl Document {
         &mut self.tables[at].1
     }
 
+    /// At most the length of its text.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let containers = self.containers.iter().flat_map(|it| [&it.table, &it.env]);
+        let tables = self.publish.iter().chain(&self.volumes).chain(containers).chain([&self.top]);
+        tables.chain(self.tables.iter().map(|(_, table)| table)).map(Table::size_bytes).sum()
+    }
+
+    /// Adds a `[[publish]]` entry, unless it is there. A list that is too long is not searched.
+    pub(crate) fn add_publish(&mut self, entry: Table) {
+        if self.publish.len() > PUBLISH_MAX || !self.publish.contains(&entry) {
+            self.publish.push(entry);
+        }
+    }
+
     /// Adds a `[[volume]]` entry, or merges it into that of the same volume. Returns the name to
     /// mount it by, which has a suffix if another volume has the entry's own.
     pub(crate) fn add_volume(&mut self, mut entry: Table) -> String {
-        let identity = |entry: &Table| {
+        fn identity(entry: &Table) -> [&str; 2] {
             let place = ["source", "path", "name"].into_iter().find_map(|key| entry.text(key));
-            format!("{} {}", entry.text("kind").unwrap_or_default(), place.unwrap_or_default())
-        };
-        let own = identity(&entry);
+            [entry.text("kind"), place].map(Option::unwrap_or_default)
+        }
+        let own = identity(&entry).map(str::to_owned);
         let mut name = entry.text("name").unwrap_or_default().to_owned();
-        let is_other = |old: &Table| old.text("name") == Some(&name) && identity(old) != own;
+        // The spec is refused in any case.
+        if self.volumes.len() > VOLUMES_MAX {
+            return name;
+        }
+        let is_other = |old: &Table| old.text("name") == Some(&name) && own != identity(old);
         if self.volumes.iter().any(is_other) {
             if entry.text("kind") == Some("named") && entry.get("source").is_none() {
                 entry.set("source", name.as_str());
             }
-            name = crate::volume_name::hashed(&name, &own);
+            name = crate::volume_name::hashed(&name, &own.join(" "));
             entry.set("name", name.as_str());
         }
-        let is_same = |old: &&mut Table| old.text("name") == Some(&name) || identity(old) == own;
+        let is_same = |old: &&mut Table| old.text("name") == Some(&name) || own == identity(old);
         let Some(old) = self.volumes.iter_mut().find(is_same) else {
             self.volumes.push(entry);
             return name;
@@ -187,7 +231,7 @@ impl Document {
 }
 
 fn entries(out: &mut String, table: &Table, is_env: bool) {
-    for (key, value) in &table.0 {
+    for (key, value) in table.0.iter() {
         // A lower-case variable could be mistaken for a spec key.
         let quote = is_env && !key.contains(|c: char| c.is_ascii_uppercase());
         let key = if quote { basic(key) } else { quoted_key(key) };
@@ -285,7 +329,7 @@ mod tests {
         }
         let mut out = String::new();
         let variables = ["A_B", "memory", "a.b"].map(|name| (name.to_owned(), Toml::Number(1)));
-        entries(&mut out, &Table(variables.into()), true);
+        entries(&mut out, &Table(variables.into_iter().collect()), true);
         assert_eq!(out, "A_B = 1\n\"memory\" = 1\n\"a.b\" = 1\n");
     }
 }

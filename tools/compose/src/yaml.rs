@@ -1,15 +1,17 @@
 //! YAML as a tree whose nodes know their positions. Aliases are copied, within bounds.
 
+mod json;
 mod repair;
 
 use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 
-use compact::{BTreeMap, BTreeSet};
-use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError};
+use compact::BTreeMap;
+use saphyr_parser::{Event, Input, Marker, Parser, ScalarStyle, ScanError};
 
 use crate::Error;
+use crate::ordered::OrderedMap;
 use crate::scalar::Type;
 
 /// The size limit of a file. A chart with its resource definitions has several megabytes.
@@ -17,9 +19,14 @@ pub const FILE_BYTES_MAX: usize = 32 << 20;
 /// Nodes that the aliases of one file may copy: ten lines of anchors could make billions.
 const COPIES_MAX: usize = 200_000;
 /// A text counts as one more node for each this many bytes.
-const NODE_BYTES: usize = 1024;
-/// Nodes of one file, including the copies that are kept of anchored ones.
-const NODES_MAX: usize = 4_000_000;
+const NODE_BYTES: usize = 256;
+/// Nodes of all files of one input, including the copies that are kept of anchored ones.
+const NODES_MAX: usize = 1_000_000;
+/// The length of a key, as YAML limits it for an ordinary one. Many notes may repeat a key.
+pub(crate) const KEY_BYTES_MAX: usize = 1024;
+/// Punctuation marks that the parser may read for one value. It keeps all tokens of a list or map
+/// in brackets that might be a key, at about 100 bytes each.
+const LOOKAHEAD_MAX: usize = 500_000;
 /// The deepest nesting of lists and maps.
 const DEPTH_MAX: usize = 64;
 
@@ -68,13 +75,19 @@ pub(crate) enum Value {
     Plain(String),
     Text(String),
     List(Vec<Node>),
-    Map(Vec<(Key, Node)>),
+    Map(OrderedMap<Key, Node>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Key {
     pub(crate) name: String,
     pub(crate) at: At,
+}
+
+impl AsRef<str> for Key {
+    fn as_ref(&self) -> &str {
+        &self.name
+    }
 }
 
 /// How a value merges with the one that an earlier file has in its place.
@@ -173,7 +186,11 @@ impl Node {
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&Node> {
-        self.entries().iter().find(|(k, _)| k.name == key).map(|(_, node)| node)
+        self.entry(key).map(|(_, node)| node)
+    }
+
+    pub(crate) fn entry(&self, key: &str) -> Option<&(Key, Node)> {
+        if let Value::Map(map) = &self.value { map.entry(key) } else { None }
     }
 
     /// The node at a dotted path, such as `metadata.labels`.
@@ -195,7 +212,7 @@ impl Node {
 
     pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Node> {
         match &mut self.value {
-            Value::Map(map) => map.iter_mut().find(|(k, _)| k.name == key).map(|(_, node)| node),
+            Value::Map(map) => map.value_mut(key),
             _ => None,
         }
     }
@@ -242,10 +259,8 @@ struct Open {
     merge: Merge,
     is_map: bool,
     list: Vec<Node>,
-    map: Vec<(Key, Node)>,
+    map: OrderedMap<Key, Node>,
     key: Option<Key>,
-    /// The line of each key of `map`.
-    lines: BTreeMap<String, usize>,
 }
 
 /// The documents of a file.
@@ -253,19 +268,47 @@ struct Open {
 /// # Errors
 /// It is no YAML, or more than a bound.
 pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>, Error> {
-    let new = || Builder { file: file.into(), ..Builder::default() };
+    parse_counted(file, text, &mut 0)
+}
+
+/// As [`parse`], for one of several files. `nodes` counts the nodes of all of them.
+pub(crate) fn parse_counted(file: &str, text: &str, nodes: &mut usize) -> Result<Vec<Node>, Error> {
+    let new = || Builder { file: file.into(), nodes: *nodes, ..Builder::default() };
     let text = text.trim_start_matches('\u{feff}');
     let mut builder = new();
-    let Some(error) = builder.read(text)? else { return Ok(builder.done) };
-    let Some(text) = repair::repaired(text, 2 * FILE_BYTES_MAX).filter(|other| other != text)
-    else {
-        return Err(builder.broken(&error, text));
-    };
-    builder = new();
-    match builder.read(&text)? {
-        None => Ok(builder.done),
-        Some(error) => Err(builder.broken(&error, &text)),
+    if !json::read(&mut builder, text)? {
+        builder = new();
+        if let Some(error) = builder.read(text)? {
+            let repaired = repair::repaired(text, 2 * FILE_BYTES_MAX).filter(|it| it != text);
+            let text = repaired.ok_or_else(|| builder.broken(&error, text))?;
+            builder = new();
+            if let Some(error) = builder.read(&text)? {
+                return Err(builder.broken(&error, &text));
+            }
+        }
     }
+    *nodes = builder.nodes;
+    Ok(builder.done)
+}
+
+/// Whether a character may begin or end a token.
+fn is_punctuation(byte: u8) -> bool {
+    matches!(
+        byte,
+        b',' | b':'
+            | b'['
+            | b']'
+            | b'{'
+            | b'}'
+            | b'"'
+            | b'\''
+            | b'#'
+            | b'?'
+            | b'&'
+            | b'*'
+            | b'!'
+            | b'-'
+    )
 }
 
 /// A value that aliases may copy.
@@ -288,9 +331,35 @@ struct Builder {
 impl Builder {
     /// Returns the first syntax error, if there is one.
     fn read(&mut self, text: &str) -> Result<Option<ScanError>, Error> {
-        for event in Parser::new_from_str(text) {
+        let ahead = Cell::new(0);
+        if text.bytes().filter(|byte| is_punctuation(*byte)).nth(LOOKAHEAD_MAX).is_none() {
+            return self.events(Parser::new_from_str(text), &ahead);
+        }
+        let chars = text.chars().take_while(|c| {
+            ahead.set(ahead.get() + usize::from(u8::try_from(*c).is_ok_and(is_punctuation)));
+            ahead.get() <= LOOKAHEAD_MAX
+        });
+        self.events(Parser::new_from_iter(chars), &ahead)
+    }
+
+    /// `ahead` counts the punctuation that the parser has read since its last event.
+    fn events<T: Input>(
+        &mut self,
+        parser: Parser<'_, T>,
+        ahead: &Cell<usize>,
+    ) -> Result<Option<ScanError>, Error> {
+        let mut last = Marker::default();
+        for event in parser {
+            if ahead.take() > LOOKAHEAD_MAX {
+                let message = format!("one value has more than {LOOKAHEAD_MAX} punctuation marks");
+                let error = Error::at(&self.place(&last), message);
+                return Err(error.help("write long lists and maps without brackets"));
+            }
             match event {
-                Ok((event, span)) => self.event(event, &span.start)?,
+                Ok((event, span)) => {
+                    last = span.start;
+                    self.event(event, &span.start)?;
+                }
                 Err(error) => return Ok(Some(error)),
             }
         }
@@ -331,7 +400,7 @@ impl Builder {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let suffix = tag.as_ref().map(|tag| tag.suffix.as_str());
-                let value = scalar(text.into_owned(), style, suffix);
+                let value = scalar(String::from(&*text), style, suffix);
                 self.node(Node { merge: merge(suffix), ..Node::new(&at, value) }, anchor)
             }
             Event::SequenceStart(anchor, tag) => {
@@ -340,14 +409,7 @@ impl Builder {
             Event::MappingStart(anchor, tag) => {
                 self.begin(at, anchor, merge(tag.as_ref().map(|tag| tag.suffix.as_str())), true)
             }
-            Event::SequenceEnd | Event::MappingEnd => {
-                let Some(open) = self.open.pop() else { return Ok(()) };
-                let value = match open.is_map {
-                    true => Value::Map(merged(open.map)?),
-                    false => Value::List(open.list),
-                };
-                self.node(Node { merge: open.merge, ..Node::new(&open.at, value) }, open.anchor)
-            }
+            Event::SequenceEnd | Event::MappingEnd => self.end(),
             Event::Alias(anchor) => {
                 let Some(Anchor { node, size, depth }) = self.anchors.get(&anchor) else {
                     return Err(Error::at(
@@ -364,6 +426,7 @@ impl Builder {
                         format!("the file's YAML aliases expand to more than {COPIES_MAX} values");
                     return Err(Error::at(&at, message));
                 }
+                self.nodes += size;
                 self.node(node.clone(), 0)
             }
             _ => Ok(()),
@@ -374,9 +437,18 @@ impl Builder {
         if self.open.len() >= DEPTH_MAX {
             return Err(too_deep(&at));
         }
-        let (list, map, key, lines) = (Vec::new(), Vec::new(), None, BTreeMap::new());
-        self.open.push(Open { at, anchor, merge, is_map, list, map, key, lines });
+        let (list, map, key) = (Vec::new(), OrderedMap::default(), None);
+        self.open.push(Open { at, anchor, merge, is_map, list, map, key });
         Ok(())
+    }
+
+    fn end(&mut self) -> Result<(), Error> {
+        let Some(mut open) = self.open.pop() else { return Ok(()) };
+        open.list.shrink_to_fit();
+        open.map.shrink_to_fit();
+        let value =
+            if open.is_map { Value::Map(merged(open.map)?) } else { Value::List(open.list) };
+        self.node(Node { merge: open.merge, ..Node::new(&open.at, value) }, open.anchor)
     }
 
     /// Adds a complete value to the list or map that is open.
@@ -384,8 +456,8 @@ impl Builder {
         let size = if anchor > 0 { size(&node) } else { 0 };
         self.nodes += 1 + size;
         if self.nodes > NODES_MAX {
-            let error = Error::at(&node.at, format!("the file has more than {NODES_MAX} values"));
-            return Err(error.help("split the file into smaller ones"));
+            let error = Error::at(&node.at, format!("the input has more than {NODES_MAX} values"));
+            return Err(error.help("split it into smaller projects"));
         }
         if anchor > 0 {
             self.anchors.insert(anchor, Anchor { node: node.clone(), size, depth: depth(&node) });
@@ -400,8 +472,14 @@ impl Builder {
         }
         match open.key.take() {
             None => {
-                let name = match &node.value {
-                    Value::Plain(text) | Value::Text(text) => text.clone(),
+                let name = match node.value {
+                    Value::Plain(ref text) | Value::Text(ref text)
+                        if text.len() > KEY_BYTES_MAX =>
+                    {
+                        let message = format!("a key is longer than {KEY_BYTES_MAX} bytes");
+                        return Err(Error::at(&node.at, message));
+                    }
+                    Value::Plain(text) | Value::Text(text) => text,
                     Value::Null => "null".to_owned(),
                     _ => {
                         let error =
@@ -412,7 +490,7 @@ impl Builder {
                 open.key = Some(Key { name, at: node.at });
             }
             Some(key) => {
-                let first = open.lines.insert(key.name.clone(), key.at.line);
+                let first = open.map.entry(&key.name).map(|(first, _)| first.at.line);
                 if let Some(line) = first.filter(|_| key.name != "<<") {
                     let message =
                         format!("duplicate key `{}`; first defined on line {line}", key.name);
@@ -464,13 +542,12 @@ pub(crate) fn size(node: &Node) -> usize {
 }
 
 /// Resolves `<<`; a map's own keys win.
-fn merged(map: Vec<(Key, Node)>) -> Result<Vec<(Key, Node)>, Error> {
+fn merged(map: OrderedMap<Key, Node>) -> Result<OrderedMap<Key, Node>, Error> {
     if !map.iter().any(|(key, _)| key.name == "<<") {
         return Ok(map);
     }
-    let (others, mut own): (Vec<_>, Vec<_>) =
-        map.into_iter().partition(|(key, _)| key.name == "<<");
-    let mut names: BTreeSet<String> = own.iter().map(|(key, _)| key.name.clone()).collect();
+    let (others, own): (Vec<_>, Vec<_>) = map.into_iter().partition(|(key, _)| key.name == "<<");
+    let mut own = OrderedMap::from(own);
     for (_, other) in others {
         let maps = match other.value {
             Value::List(list) => list,
@@ -484,7 +561,7 @@ fn merged(map: Vec<(Key, Node)>) -> Result<Vec<(Key, Node)>, Error> {
                 ));
             };
             for (key, node) in entries {
-                if names.insert(key.name.clone()) {
+                if own.entry(&key.name).is_none() {
                     own.push((key, node));
                 }
             }

@@ -34,7 +34,8 @@ fn is_of(mount: &Node, volume: &str) -> bool {
 
 fn start_empty(mount: &mut Node) {
     let options = mount.remove("volume");
-    let mut options = options.unwrap_or_else(|| Node::new(&mount.at, Value::Map(Vec::new())));
+    let mut options =
+        options.unwrap_or_else(|| Node::new(&mount.at, Value::Map(Default::default())));
     options.set("nocopy", Node::text(&mount.at, "true"));
     mount.set("volume", options);
 }
@@ -43,8 +44,15 @@ fn must_share(request: &Request, project: &Project, volume: &Key, notes: &mut No
     let services = project.services();
     // Each mount as its service and its path.
     let mut mounts = Vec::new();
+    let lenders: usize = services.iter().map(|(_, it)| 1 + it.items_at("volumes_from").len()).sum();
     for (key, service) in services {
+        if !project.budget.spend(1 + service.items_at("volumes").len()) {
+            return false;
+        }
         for mount in service.items_at("volumes").iter().filter(|it| is_of(it, &volume.name)) {
+            if !project.budget.spend(lenders) {
+                return false;
+            }
             let lends = |from: &String| from.split(':').next() == Some(&key.name);
             let users = services.iter().filter(|(other, node)| {
                 other.name == key.name || node.strings_at("volumes_from").iter().any(lends)

@@ -4,6 +4,7 @@
 //! never passes. Here it would get no traffic. The check therefore runs only where the file relies
 //! on it.
 
+use compact::BTreeMap;
 use sched::spec::{Check, template};
 
 use crate::deploy::swarm;
@@ -15,8 +16,20 @@ use crate::{HealthCheck, Request, app};
 
 pub(crate) fn inherit(request: &Request, project: &mut Project, notes: &mut Notes) {
     let is_stack = swarm::is_stack(project);
+    let mut dependents = BTreeMap::<&str, Vec<&Key>>::new();
+    for (key, service) in project.services() {
+        for (other, how) in service.get("depends_on").map(Node::entries).unwrap_or_default() {
+            if how.text_at("condition").as_deref() == Some("service_healthy") {
+                dependents.entry(&other.name).or_default().push(key);
+            }
+        }
+    }
     let checks = Vec::from_iter(project.services().iter().filter_map(|service| {
-        Some((service.0.name.clone(), needed(request, project, service, is_stack, notes)?))
+        let dependents = dependents.get(service.0.name.as_str()).map_or(&[][..], Vec::as_slice);
+        Some((
+            service.0.name.clone(),
+            needed(request, project, service, dependents, is_stack, notes)?,
+        ))
     }));
     for (name, check) in checks {
         if let Some(service) = project.root.get_mut("services").and_then(|all| all.get_mut(&name)) {
@@ -25,11 +38,12 @@ pub(crate) fn inherit(request: &Request, project: &mut Project, notes: &mut Note
     }
 }
 
-/// The image's check, if the service is to run it.
+/// The image's check, if the service is to run it. `dependents` wait until it is healthy.
 fn needed<'a>(
     request: &'a Request,
     project: &Project,
     (key, node): &(Key, Node),
+    dependents: &[&Key],
     is_stack: bool,
     notes: &mut Notes,
 ) -> Option<&'a HealthCheck> {
@@ -37,11 +51,6 @@ fn needed<'a>(
     if super::has_check(node) {
         return None;
     }
-    let awaits = |(_, other): &&(Key, Node)| {
-        let how = other.get("depends_on").and_then(|all| all.get(&key.name));
-        how.and_then(|how| how.text_at("condition")).as_deref() == Some("service_healthy")
-    };
-    let dependents = Vec::from_iter(project.services().iter().filter(awaits));
     let is_off = own.is_some_and(|own| is_true(own, "disable") || !own.items_at("test").is_empty());
     let is_asked = !dependents.is_empty() || (own.is_some() && !is_off);
     let name = app::image_name(project, &key.name, node);
@@ -68,7 +77,7 @@ fn needed<'a>(
             |it: &Check| matches!(it, Check::Exec { argv } if argv.last() == last.as_ref());
         return probe.is_some_and(|probe| runs_it(&probe.check)).then_some(check);
     }
-    let is_deployed = |(other, _): &&(Key, Node)| {
+    let is_deployed = |other: &&Key| {
         Container::of_service(request, &project.name, &other.name).waits_for(&key.name)
     };
     if container.runs(&name) && probe.is_none() && dependents.iter().all(is_deployed) {
@@ -82,7 +91,7 @@ fn needed<'a>(
 fn write(check: &HealthCheck, service: &mut Node) {
     let at = service.at.clone();
     let own = service.remove("healthcheck").filter(|own| !own.is_null());
-    let mut own = own.unwrap_or_else(|| Node::new(&at, Value::Map(Vec::new())));
+    let mut own = own.unwrap_or_else(|| Node::new(&at, Value::Map(Default::default())));
     let words = check.test.iter().map(|word| Node::text(&at, word)).collect();
     own.set("test", Node::new(&at, Value::List(words)));
     for (key, value, unit) in [

@@ -1,9 +1,10 @@
 //! HorizontalPodAutoscalers (`autoscaling/v1` and `v2`), as `[scale]` of their targets.
 
+use compact::BTreeMap;
 use sched::Spec;
 use sched::spec::{Kind, Role, units};
 
-use super::{Cx, Object, texts};
+use super::{Cx, Object};
 use crate::note::Weight;
 use crate::write::{Document, Table, Toml};
 use crate::yaml::Node;
@@ -27,19 +28,22 @@ enum MetricError {
 }
 
 /// Runs after Ingress objects are translated: `min = 0` depends on a published host name.
-pub(super) fn autoscalers(
-    cx: &mut Cx<'_>,
-    objects: &[Object<'_>],
-    apps: &mut [(&Object<'_>, Document)],
-) {
-    for autoscaler in objects.iter().filter(|object| object.kind == KIND) {
+pub(super) fn autoscalers(cx: &mut Cx<'_>, apps: &mut [(&Object<'_>, Document)]) {
+    let index = cx.index;
+    let mut by_name = BTreeMap::<(&str, String), Vec<usize>>::new();
+    for (at, object) in index.workloads.iter().enumerate() {
+        by_name.entry((&object.namespace, object.name.clone())).or_default().push(at);
+    }
+    for autoscaler in index.of_kind(KIND) {
         let target = |key| autoscaler.spec().get("scaleTargetRef")?.text_at(key);
-        let is_target = |(object, _): &&mut (&Object<'_>, Document)| {
-            object.namespace == autoscaler.namespace
-                && target("name").is_some_and(|name| name == object.name)
-                && target("kind").is_none_or(|kind| kind == object.kind)
-        };
-        let problems = match apps.iter_mut().find(is_target) {
+        let named = target("name").and_then(|name| by_name.get(&(&autoscaler.namespace, name)));
+        let kind = target("kind");
+        let is_target =
+            |at: &&usize| kind.as_ref().is_none_or(|it| *it == index.workloads[**at].kind);
+        let found =
+            named.into_iter().flatten().take_while(|_| index.budget.spend(1)).find(is_target);
+        let problems = match found.and_then(|at| apps.get_mut(*at)) {
+            Some((_, document)) if !index.budget.spend(document.size_bytes() / 4) => return,
             Some((object, document)) => apply(autoscaler.spec(), object, document),
             None => vec![
                 "the autoscaler's target is not in the input files; add [scale] to that app".into(),
@@ -113,9 +117,8 @@ fn target(
     if let Some(pods) = metric.get("pods") {
         let name = pods.text_at("metric.name").ok_or(MetricError::Unsupported)?;
         let milli = pods.at_path("target.averageValue").and_then(Node::milli);
-        let annotations = texts(object.template().and_then(|t| t.at_path("metadata.annotations")));
-        let port = annotations.get("prometheus.io/port").ok_or(MetricError::NoPort)?;
-        let path = annotations.get("prometheus.io/path").map_or("/metrics", String::as_str);
+        let port = object.pod_annotation("prometheus.io/port").ok_or(MetricError::NoPort)?;
+        let path = object.pod_annotation("prometheus.io/path").unwrap_or_else(|| "/metrics".into());
         let table = Table::default().with("http", format!(":{port}{path}")).with("name", name);
         return Ok((
             "metric",

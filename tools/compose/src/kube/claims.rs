@@ -4,7 +4,9 @@ use compact::{BTreeMap, BTreeSet};
 use sched::Owner;
 use sched::spec::units;
 
+use super::index::{Index, Selector};
 use super::{Cx, Object, network, placement, texts};
+use crate::budget::Budget;
 use crate::note::Weight;
 use crate::volume_name::{encode, keep_or_encode};
 use crate::volumes::{Identity, named_entry, note_daemon, note_missing};
@@ -54,28 +56,90 @@ fn is_reserved(volume: &Object<'_>, claim: &Object<'_>) -> bool {
         })
 }
 
-/// Whether Kubernetes may bind a free PersistentVolume to a claim.
-fn satisfies(volume: &Object<'_>, claim: &Object<'_>) -> bool {
-    let (offer, request) = (volume.spec(), claim.spec());
-    let text = |spec: &Node, key: &str| spec.text_at(key).unwrap_or_default();
-    let (modes, labels) = (offer.strings_at("accessModes"), volume.node.at_path("metadata.labels"));
-    text(offer, "claimRef.name").is_empty()
-        && text(request, "volumeName").is_empty()
-        && text(offer, "storageClassName") == text(request, "storageClassName")
-        && capacity(offer) >= bytes(storage(request))
-        && request.strings_at("accessModes").iter().all(|mode| modes.contains(mode))
-        && request.get("selector").is_none_or(|by| placement::matches(by, &texts(labels)))
+/// The PersistentVolumes, from the smallest to the largest. Names break ties, so that the order of
+/// the input does not matter.
+struct Offers<'a> {
+    volumes: Vec<(u64, &'a Object<'a>)>,
+    /// Positions by the name of a volume, and by that in its `claimRef`.
+    by_name: BTreeMap<&'a str, Vec<usize>>,
+    by_claim: BTreeMap<String, Vec<usize>>,
+    /// The positions of those without a `claimRef` that are not bound, each after its class.
+    open: BTreeSet<(String, usize)>,
+    bound: BTreeSet<usize>,
+    budget: &'a Budget,
+}
+
+fn class(object: &Object<'_>) -> String {
+    object.spec().text_at("storageClassName").unwrap_or_default()
+}
+
+impl<'a> Offers<'a> {
+    fn new(index: &'a Index<'a>) -> Self {
+        let volumes = index.of_kind(VOLUME).iter().map(|it| (capacity(it.spec()), *it));
+        let mut volumes = Vec::from_iter(volumes);
+        volumes.sort_by_key(|(size, volume)| (*size, &volume.name));
+        let (by_name, by_claim, open, bound) = Default::default();
+        let mut all = Self { volumes, by_name, by_claim, open, bound, budget: &index.budget };
+        for (at, (_, volume)) in all.volumes.iter().enumerate() {
+            all.by_name.entry(&volume.name).or_default().push(at);
+            match volume.spec().text_at("claimRef.name").filter(|name| !name.is_empty()) {
+                Some(claim) => all.by_claim.entry(claim).or_default().push(at),
+                None => drop(all.open.insert((class(volume), at))),
+            }
+        }
+        all
+    }
+
+    /// The volume that a claim names, or that names the claim.
+    fn reserved(&self, claim: &Object<'_>) -> Option<usize> {
+        let candidates = match claim.spec().text_at("volumeName").filter(|name| !name.is_empty()) {
+            Some(name) => self.by_name.get(name.as_str()),
+            None => self.by_claim.get(&claim.name),
+        };
+        let mut candidates = candidates?.iter().copied().take_while(|_| self.budget.spend(2));
+        candidates.find(|at| !self.bound.contains(at) && is_reserved(self.volumes[*at].1, claim))
+    }
+
+    /// The smallest volume that Kubernetes may bind to a claim.
+    fn fitting(&self, claim: &Object<'_>) -> Option<usize> {
+        let request = claim.spec();
+        if self.open.is_empty() || request.text_at("volumeName").is_some_and(|it| !it.is_empty()) {
+            return None;
+        }
+        let (class, size, modes) =
+            (class(claim), bytes(storage(request)), request.strings_at("accessModes"));
+        let selector = request.get("selector").map(Selector::new).unwrap_or_default();
+        let first = self.volumes.partition_point(|(capacity, _)| *capacity < size);
+        let candidates = self.open.range((class.clone(), first)..=(class, usize::MAX));
+        let fits = |at: &usize| {
+            let volume = self.volumes[*at].1;
+            let (offered, labels) = (
+                volume.spec().strings_at("accessModes"),
+                texts(volume.node.at_path("metadata.labels")),
+            );
+            self.budget
+                .spend((1 + modes.len()) * offered.len() + 2 * labels.len() + selector.steps());
+            modes.iter().all(|mode| offered.contains(mode)) && selector.matches(&labels)
+        };
+        candidates.map(|(_, at)| *at).take_while(|_| self.budget.spend(2)).find(fits)
+    }
+
+    fn bind(&mut self, at: usize) -> &'a Object<'a> {
+        let (_, volume) = self.volumes[at];
+        self.bound.insert(at);
+        self.open.remove(&(class(volume), at));
+        volume
+    }
 }
 
 impl<'a> Claims<'a> {
     /// Binds as Kubernetes does: by name first, then each claim to the smallest volume that fits.
-    /// Names break ties, so that the order of the input does not matter.
-    pub(super) fn new(objects: &'a [Object<'a>]) -> Self {
+    pub(super) fn new(index: &'a Index<'a>) -> Self {
         let mut done = Self::default();
-        for object in objects {
-            if object.kind == CLAIM {
-                done.claims.insert((object.namespace.clone(), object.name.clone()), object);
-            }
+        for claim in index.of_kind(CLAIM) {
+            done.claims.insert((claim.namespace.clone(), claim.name.clone()), claim);
+        }
+        for object in &index.workloads {
             let volumes = object.template().map(|pod| pod.items_at("spec.volumes"));
             let claim = |volume: &Node| volume.text_at("persistentVolumeClaim.claimName");
             for name in
@@ -84,14 +148,13 @@ impl<'a> Claims<'a> {
                 *done.users.entry((object.namespace.clone(), name)).or_default() += 1;
             }
         }
-        let mut free: Vec<&Object<'_>> = objects.iter().filter(|o| o.kind == VOLUME).collect();
-        free.sort_by_key(|o| (capacity(o.spec()), o.name.clone()));
-        for fits in [is_reserved, satisfies] {
+        let mut offers = Offers::new(index);
+        for find in [Offers::reserved, Offers::fitting] {
             for (key, claim) in &done.claims {
                 if !done.bound.contains_key(key)
-                    && let Some(index) = free.iter().position(|volume| fits(volume, claim))
+                    && let Some(at) = find(&offers, claim)
                 {
-                    done.bound.insert(key.clone(), free.remove(index));
+                    done.bound.insert(key.clone(), offers.bind(at));
                 }
             }
         }
@@ -141,6 +204,9 @@ fn has_files(cx: &Cx<'_>, object: &Object<'_>, claim: &str, volume: &Node) -> bo
         .into_iter()
         .flat_map(|path| object.template().map(|pod| pod.items_at(path)).unwrap_or_default());
     let mounts = containers.flat_map(|container| container.items_at("volumeMounts"));
+    // Only a flock with volumes can have those of subpaths.
+    let has_any = !flock.named.is_empty() || !flock.local.is_empty();
+    let mounts = mounts.take_while(|_| has_any && cx.index.budget.spend(1));
     let own = mounts.filter(|mount| mount.text_at("name") == volume.text_at("name"));
     flock.named.contains(&owner(namespace, claim))
         || flock.has_local(namespace, &name)
@@ -162,6 +228,12 @@ pub(super) fn entry(
     let (declared, has_files) =
         (cx.claims.claims.get(&key).copied(), has_files(cx, object, claim, node));
     let bound = cx.claims.bound.get(&key).copied();
+    // Each workload that mounts the claim reads these again.
+    let size = |it: Option<&Object<'_>>| it.map_or(0, |it| crate::yaml::size(it.spec()));
+    cx.index.budget.spend(size(bound) * 8 + size(declared));
+    if !cx.index.budget.spend(0) {
+        return Table::default();
+    }
     let may_be_remote =
         object.kind != "DaemonSet" && !cx.request.flock.is_on_disk(&owner, has_files);
     let class = may_be_remote.then(|| match bound {
@@ -236,11 +308,13 @@ fn host_path(cx: &mut Cx<'_>, volume: &Object<'_>, claim: &str, has_files: bool)
 }
 
 /// Notes what the claims and PersistentVolumes lose, and returns the claims that nothing mounts.
-pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVolume> {
+pub(super) fn finish(cx: &mut Cx<'_>) -> Vec<UnmountedVolume> {
     let Claims { claims, bound, users } = std::mem::take(&mut cx.claims);
-    for volume in objects.iter().filter(|object| object.kind == VOLUME) {
-        let mut keys = bound.iter().filter(|(_, other)| other.name == volume.name);
-        if !keys.any(|(key, _)| users.contains_key(key)) {
+    let used = bound.iter().filter(|(key, _)| users.contains_key(*key));
+    let (used, index) = (BTreeSet::from_iter(used.map(|(_, volume)| &volume.name)), cx.index);
+    let templates = BTreeSet::from_iter(index.workloads.iter().flat_map(|set| template_stems(set)));
+    for volume in index.of_kind(VOLUME) {
+        if !used.contains(&volume.name) {
             volume.node.consume();
             let note = "not used: no workload in the input files mounts it through a \
                         PersistentVolumeClaim; `volumeClaimTemplates` become local volumes";
@@ -272,7 +346,9 @@ pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVo
             );
             cx.notes.add(Weight::Differs, "storageClassName", &claim.name, &claim.node.at, note);
         }
-        if objects.iter().any(|object| is_from_template(claim, object)) {
+        let stem =
+            claim.name.rsplit_once('-').filter(|(_, ordinal)| ordinal.parse::<u32>().is_ok());
+        if stem.is_some_and(|(stem, _)| templates.contains(&(&claim.namespace, stem.to_owned()))) {
             cx.needless("claims of volumeClaimTemplates");
         } else if !users.contains_key(key) && !super::stored::is_stored(&claim.node.at) {
             let (size_bytes, local_name) = (bytes(storage(spec)), app::name(&claim.name));
@@ -294,12 +370,10 @@ pub(super) fn finish(cx: &mut Cx<'_>, objects: &[Object<'_>]) -> Vec<UnmountedVo
     unmounted
 }
 
-/// Whether a claim is that of a StatefulSet's replica, named `TEMPLATE-SET-ORDINAL`.
-fn is_from_template(claim: &Object<'_>, set: &Object<'_>) -> bool {
-    let Some((stem, ordinal)) = claim.name.rsplit_once('-') else { return false };
+/// The claims of a StatefulSet's replicas are named `TEMPLATE-SET-ORDINAL`. Returns its namespace
+/// with each `TEMPLATE-SET`.
+fn template_stems<'a>(set: &'a Object<'_>) -> impl Iterator<Item = (&'a String, String)> {
     let templates = set.spec().items_at("volumeClaimTemplates").iter();
-    let mut names = templates.filter_map(|template| template.text_at("metadata.name"));
-    set.namespace == claim.namespace
-        && ordinal.parse::<u32>().is_ok()
-        && names.any(|name| stem == format!("{name}-{}", set.name))
+    let names = templates.filter_map(|template| template.text_at("metadata.name"));
+    names.map(|name| (&set.namespace, format!("{name}-{}", set.name)))
 }

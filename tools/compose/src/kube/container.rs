@@ -1,12 +1,13 @@
 //! One container of a pod template.
 
-use compact::BTreeMap;
+use compact::{BTreeMap, BTreeSet};
 use sched::spec::template;
 
 use super::environment::{Environment, expanded};
 use super::pod::Source;
 use super::{Cx, Object, inline};
 use crate::app;
+use crate::budget::Budget;
 use crate::load::is_true;
 use crate::note::Weight;
 use crate::write::{Container, Document, Table, Toml};
@@ -59,36 +60,40 @@ pub(super) fn container(
             _ if super::is_null(&value.value) => {}
             "ports" => {
                 // Two containers may declare the same port, but only one may have it in a spec.
-                let taken = |name: &String, port: u64| {
-                    let of = |container: &Container| match container.table.get("ports") {
-                        Some(Toml::Table(ports)) => {
-                            ports.0.iter().any(|(n, p)| n == name || *p == Toml::Number(port))
-                        }
-                        _ => false,
-                    };
-                    document.containers.iter().any(of)
-                };
-                let ports = named.iter().map(|(name, port)| (name.clone(), u64::from(*port)));
-                let ports = ports.filter(|(name, port)| !pod.is_init && !taken(name, *port));
-                let ports: Vec<(String, Toml)> =
-                    ports.map(|(name, port)| (name, Toml::Number(port))).collect();
+                let others =
+                    document.containers.iter().filter_map(|it| match it.table.get("ports") {
+                        Some(Toml::Table(ports)) => Some(ports.0.iter()),
+                        _ => None,
+                    });
+                let (mut names, mut numbers) = (BTreeSet::new(), BTreeSet::new());
+                for (name, port) in others.flatten() {
+                    names.insert(name);
+                    numbers.extend(if let Toml::Number(port) = port { Some(*port) } else { None });
+                }
+                let ports = named.iter().map(|(name, port)| (name, u64::from(*port)));
+                let ports = ports.filter(|(name, port)| {
+                    !pod.is_init && !names.contains(name) && !numbers.contains(port)
+                });
+                let ports = Table(ports.map(|(name, port)| (name.clone(), port.into())).collect());
                 if !ports.is_empty() {
-                    table.set("ports", Table(ports));
+                    table.set("ports", ports);
                 }
                 host_ports(cx, pod, value, document);
             }
-            "readinessProbe" | "livenessProbe" | "startupProbe" => match probe(value, node) {
-                Some(probe) if name == "readinessProbe" => table.set("ready", probe),
-                Some(probe) if name == "livenessProbe" => table.set("live", probe),
-                Some(probe) => table.set("start", probe),
-                None if value.entries().is_empty() => {}
-                None => {
-                    value.consume();
-                    let note = "the probe is left out: it needs `exec`, or `httpGet`, `tcpSocket` \
+            "readinessProbe" | "livenessProbe" | "startupProbe" => {
+                match probe(value, node, &cx.index.budget) {
+                    Some(probe) if name == "readinessProbe" => table.set("ready", probe),
+                    Some(probe) if name == "livenessProbe" => table.set("live", probe),
+                    Some(probe) => table.set("start", probe),
+                    None if value.entries().is_empty() => {}
+                    None => {
+                        value.consume();
+                        let note = "the probe is left out: it needs `exec`, or `httpGet`, `tcpSocket` \
                                 or `grpc` with a number or a name from the container's `ports`";
-                    cx.notes.add(Weight::Lacking, name, &pod.object.name, &key.at, note);
+                        cx.notes.add(Weight::Lacking, name, &pod.object.name, &key.at, note);
+                    }
                 }
-            },
+            }
             "resources" => resources(cx, pod, value, table),
             "workingDir" => table.set("workdir", value.scalar().unwrap_or_default()),
             "tty" if is_true(node, "tty") => table.set("stdin", "terminal"),
@@ -167,14 +172,12 @@ fn host_ports(cx: &mut Cx<'_>, pod: &Pod<'_>, list: &Node, document: &mut Docume
         if super::service::set_protocol(cx, pod.object, item, &mut table) {
             let address = item.text_at("hostIP").unwrap_or_default();
             ports::bind(&mut table, &address, &pod.object.name, &item.at, &mut cx.notes);
-            if !document.publish.contains(&table) {
-                document.publish.push(table);
-            }
+            document.add_publish(table);
         }
     }
 }
 
-fn probe(node: &Node, container: &Node) -> Option<Table> {
+fn probe(node: &Node, container: &Node, budget: &Budget) -> Option<Table> {
     let named = named_ports(container);
     let port = |of: &Node| {
         let text = of.get("port")?.scalar()?;
@@ -189,7 +192,7 @@ fn probe(node: &Node, container: &Node) -> Option<Table> {
         let words = exec.items().iter().filter_map(Node::scalar);
         probe.set(
             "exec",
-            words.map(|word| template::escape(&expanded(&word, &env))).collect::<Vec<_>>(),
+            words.map(|word| template::escape(&expanded(&word, &env, budget))).collect::<Vec<_>>(),
         );
     } else if let Some((http, port)) =
         node.get("httpGet").and_then(|http| Some((http, port(http)?)))
@@ -205,6 +208,7 @@ fn probe(node: &Node, container: &Node) -> Option<Table> {
             // Equal names are one list (RFC 9110, 5.3).
             let value =
                 headers.text(&name).map_or(value.clone(), |first| format!("{first}, {value}"));
+            budget.spend_bytes(value.len()).then_some(())?;
             headers.set(&name, value);
         }
         if !headers.is_empty() {

@@ -1,9 +1,11 @@
 //! PodDisruptionBudgets (`policy/v1` and `v1beta1`), as `[disruption]` of the apps they select.
 
+use compact::BTreeMap;
 use sched::Spec;
 use sched::spec::{Amount, Disruption, Kind, REPLICAS_MAX, units};
 
-use super::{Cx, Object, placement, policies};
+use super::index::{Index, Selector};
+use super::{Cx, Object, policies};
 use crate::note::Weight;
 use crate::write::Document;
 
@@ -30,13 +32,10 @@ struct Target {
 
 /// Runs after autoscalers, which change the number of replicas. Nothing here is an error: earlier
 /// releases deployed such files without reading their budgets.
-pub(super) fn budgets(
-    cx: &mut Cx<'_>,
-    objects: &[Object<'_>],
-    apps: &mut [(&Object<'_>, Document)],
-) {
+pub(super) fn budgets(cx: &mut Cx<'_>, apps: &mut [(&Object<'_>, Document)]) {
     let mut chosen: Vec<Option<Disruption>> = vec![None; apps.len()];
-    for object in objects.iter().filter(|object| object.kind == KIND) {
+    let (index, mut kinds) = (cx.index, BTreeMap::new());
+    for object in index.of_kind(KIND) {
         object.node.consume();
         let mut note = |weight, of: &str, text| {
             cx.notes.add(weight, KIND, of, &object.node.at, text);
@@ -45,7 +44,7 @@ pub(super) fn budgets(
             note(Weight::Lacking, &object.name, INVALID);
             continue;
         };
-        let (targets, has_others) = targets(object, apps);
+        let (targets, has_others) = targets(index, object, apps, &mut kinds);
         if has_others {
             note(Weight::Differs, &object.name, NO_SERVICE);
         } else if targets.is_empty() {
@@ -95,23 +94,27 @@ fn stated(object: &Object<'_>) -> Option<Disruption> {
     }
 }
 
-/// The services that a budget selects, and whether it selects other workloads too.
-fn targets(budget: &Object<'_>, apps: &[(&Object<'_>, Document)]) -> (Vec<Target>, bool) {
+/// The services that a budget selects, and whether it selects other workloads too. `kinds` caches
+/// the kind and the replicas of each app.
+fn targets(
+    all: &Index<'_>,
+    budget: &Object<'_>,
+    apps: &[(&Object<'_>, Document)],
+    kinds: &mut BTreeMap<usize, Option<(Kind, u32)>>,
+) -> (Vec<Target>, bool) {
     // An empty selector means all pods of the namespace in `policy/v1`, and none before it.
     let is_beta = budget.node.text_at("apiVersion").as_deref() == Some("policy/v1beta1");
     let selector = budget.spec().get("selector").filter(|selector| !selector.is_null());
     let selector = selector.filter(|selector| !(is_beta && policies::is_empty(selector)));
     let (mut targets, mut has_others) = (Vec::new(), false);
-    for (index, (object, document)) in apps.iter().enumerate() {
-        let is_selected = object.namespace == budget.namespace
-            && selector.is_some_and(|it| placement::matches(it, &object.pod_labels()));
+    let selected = selector.map(|it| all.select(Some(&budget.namespace), &Selector::new(it)));
+    for index in selected.filter(|it| all.budget.spend(8 * it.len())).unwrap_or_default() {
         // An invalid document is reported when all apps are checked.
-        match is_selected.then(|| Spec::parse(&document.text(), "")) {
-            Some(Ok(Spec { kind: Kind::Service, replicas, .. })) => {
-                targets.push(Target { index, replicas });
-            }
-            Some(Ok(_)) => has_others = true,
-            _ => {}
+        let parse = || Spec::parse(&apps[index].1.text(), "").ok().map(|it| (it.kind, it.replicas));
+        match *kinds.entry(index).or_insert_with(parse) {
+            Some((Kind::Service, replicas)) => targets.push(Target { index, replicas }),
+            Some(_) => has_others = true,
+            None => {}
         }
     }
     (targets, has_others)

@@ -4,7 +4,8 @@ use compact::BTreeMap;
 use sched::spec::template;
 
 use super::container::Pod;
-use super::{Cx, inline, texts};
+use super::{Cx, inline};
+use crate::budget::Budget;
 use crate::load::is_true;
 use crate::note::Weight;
 use crate::vars::EXPANSION_BYTES_MAX;
@@ -86,11 +87,12 @@ fn parts(mut rest: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
 }
 
 /// Expands `$(NAME)` from a table, up to a length that no spec accepts.
-pub(super) fn expanded(text: &str, env: &Table) -> String {
+pub(super) fn expanded(text: &str, env: &Table, budget: &Budget) -> String {
     let mut done = String::new();
     for (text, name) in parts(text) {
         let has_room = done.len() <= WORD_BYTES_MAX;
-        done.push_str(name.filter(|_| has_room).and_then(|name| env.text(name)).unwrap_or(text));
+        let value = name.filter(|_| has_room).and_then(|name| env.text(name));
+        done.push_str(value.filter(|value| budget.spend_bytes(value.len())).unwrap_or(text));
     }
     done
 }
@@ -136,7 +138,9 @@ impl Environment {
 
     fn set(&mut self, cx: &mut Cx<'_>, mut variable: Variable, at: &At) -> Result<(), Error> {
         spend(cx, &variable.pieces, at)?;
-        self.keep_secret(&mut variable);
+        cx.index.budget.spend_bytes(128 + variable.name.len());
+        cx.index.budget.check(at)?;
+        self.keep_secret(&mut variable, &cx.index.budget);
         let place = *self.index.entry(variable.name.clone()).or_insert(self.variables.len());
         match self.variables.get_mut(place) {
             Some(old) => *old = variable,
@@ -150,12 +154,13 @@ impl Environment {
     }
 
     /// Gives a secret another name if `new` replaces its variable while values still contain it.
-    fn keep_secret(&mut self, new: &mut Variable) {
+    fn keep_secret(&mut self, new: &mut Variable, budget: &Budget) {
         let old = self.index.get(&new.name).and_then(|place| self.variables.get(*place));
         let Some(object) = old.and_then(|old| old.object.clone()) else { return };
         let (name, other) = (new.name.clone(), format!("{}_{}", new.name, self.variables.len()));
         let plain = self.variables.iter_mut().chain([new]).filter(|it| it.object.is_none());
         let mut is_used = false;
+        let plain = plain.take_while(|it| budget.spend(1 + it.pieces.len() / 8));
         for piece in plain.flat_map(|variable| &mut variable.pieces) {
             if matches!(piece, Piece::Secret(variable) if *variable == name) {
                 (*piece, is_used) = (Piece::Secret(other.clone()), true);
@@ -260,7 +265,7 @@ fn of_source(
         let namespace = &pod.object.namespace;
         let is_unset = is_true(reference, "optional")
             && cx.has_map(is_secret, namespace, &map)
-            && !cx.keys(is_secret, namespace, &map).contains(&key);
+            && !cx.has_key(is_secret, namespace, &map, &key);
         return (!is_unset).then(|| of_key(cx, pod, name, (is_secret, &map, &key)));
     }
     let piece = match from.text_at("fieldRef.fieldPath") {
@@ -300,7 +305,14 @@ fn field(pod: &Pod<'_>, path: &str) -> Option<Piece> {
         }
         _ => {
             let (section, key) = path.strip_suffix("']")?.split_once("['")?;
-            Piece::Text(texts(pod.object.template()?.at_path(section)).remove(key)?)
+            Piece::Text(
+                pod.object
+                    .template()?
+                    .at_path(section)
+                    .filter(|_| section.starts_with("metadata."))?
+                    .get(key)?
+                    .scalar()?,
+            )
         }
     })
 }
@@ -333,9 +345,8 @@ fn of_key(
     (is_secret, map, key): (bool, &str, &str),
 ) -> Variable {
     let namespace = &pod.object.namespace;
-    let text =
-        cx.value(is_secret, namespace, map, key).and_then(|bytes| String::from_utf8(bytes).ok());
-    if let Some(text) = text.filter(|_| !is_secret) {
+    let bytes = (!is_secret).then(|| cx.value(false, namespace, map, key)).flatten();
+    if let Some(text) = bytes.and_then(|bytes| String::from_utf8(bytes).ok()) {
         return Variable::new(name, vec![Piece::Text(text)]);
     }
     let (word, list) = if is_secret { ("secret", "secrets") } else { ("config", "configs") };

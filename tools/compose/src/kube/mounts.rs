@@ -38,6 +38,14 @@ pub(super) fn mounts(
         let table = &mut container.table;
         match pod.volumes.get(&text("name")) {
             Some(Source::Values(files)) => {
+                let copies = if subpath.is_none() {
+                    files.len() * (8 + path.len() / 32)
+                } else {
+                    files.len() / 8
+                };
+                if !cx.index.budget.spend(copies) {
+                    return;
+                }
                 if subpath.is_none()
                     && !files.is_empty()
                     && files::may_hide(&deployed, &path, &mount.at, &mut cx.notes)
@@ -97,7 +105,8 @@ pub(super) fn mounts(
 fn subpath(cx: &mut Cx<'_>, pod: &Pod<'_>, mount: &Node, env: &Table) -> Option<String> {
     let text = |key: &str| mount.text_at(key).filter(|text| !text.is_empty());
     let Some(expression) = text("subPathExpr") else { return text("subPath") };
-    let path = expanded(&expression, env).replace("{{ app.namespace }}", &pod.object.namespace);
+    let path = expanded(&expression, env, &cx.index.budget)
+        .replace("{{ app.namespace }}", &pod.object.namespace);
     if path.contains("$(") || path.contains("{{") {
         let note = format!(
             "`{expression}` is not known before a pod starts, so the whole volume would be \

@@ -17,7 +17,8 @@ pub(super) fn share(cx: &mut Cx<'_>, owner: &Owner, source: &Node) -> Option<Str
             .text_at("namespace")
             .map_or_else(|| owner.namespace.clone(), |name| app::name(&name));
         let secret = cx.maps.get(&(true, namespace, reference.text_at("name")?))?;
-        let entry = |part| secret.get(part)?.get(key)?.scalar();
+        let is_affordable = |text: &String| cx.index.budget.spend_bytes(text.len());
+        let entry = |part| secret.get(part)?.get(key)?.scalar().filter(is_affordable);
         let encoded = || super::decode_base64(&entry("data")?);
         entry("stringData").or_else(|| String::from_utf8(encoded()?).ok())
     };
@@ -33,8 +34,8 @@ pub(super) fn share(cx: &mut Cx<'_>, owner: &Owner, source: &Node) -> Option<Str
         cx.notes.add(Weight::Lacking, "iscsi", &owner.app, &source.at, note);
     }
     let class = share.class.clone();
-    if cx.shares.iter().all(|known| known.class != class) {
-        cx.shares.push(share);
+    if cx.shares.entry(&class).is_none() {
+        cx.shares.push((class.clone(), share));
     }
     Some(class)
 }

@@ -1,8 +1,9 @@
 //! Node selectors, affinity, tolerations and priority of a pod template, as `[place]`.
 
-use compact::{BTreeMap, BTreeSet};
+use compact::BTreeSet;
 use sched::spec::PRIORITY_MAX;
 
+use super::index::{Index, Selector};
 use super::{Cx, Object, texts};
 use crate::app;
 use crate::load::is_true;
@@ -53,17 +54,12 @@ pub(super) enum AffinityError {
 struct Workload<'a> {
     object: &'a Object<'a>,
     pod: &'a Node,
-    objects: &'a [Object<'a>],
+    index: &'a Index<'a>,
 }
 
-pub(super) fn translate(
-    cx: &mut Cx<'_>,
-    object: &Object<'_>,
-    objects: &[Object<'_>],
-    document: &mut Document,
-) {
+pub(super) fn translate(cx: &mut Cx<'_>, object: &Object<'_>, document: &mut Document) {
     let Some(pod) = object.template().and_then(|template| template.get("spec")) else { return };
-    let (workload, place) = (Workload { object, pod, objects }, document.table("place"));
+    let (workload, place) = (Workload { object, pod, index: cx.index }, document.table("place"));
     for (key, value) in texts(pod.get("nodeSelector")) {
         if let Some(label) = node_label(&key) {
             place.push("require", format!("{label} == {value}"));
@@ -141,25 +137,6 @@ fn one_of<'a>(label: &str, values: impl IntoIterator<Item = &'a str>) -> String 
     }
 }
 
-/// Whether a Kubernetes label selector matches these labels.
-pub(super) fn matches(selector: &Node, labels: &BTreeMap<String, String>) -> bool {
-    // The first expression that fails ends the reading.
-    selector.consume_at("matchExpressions");
-    let holds = |expression: &Node| {
-        let value = expression.text_at("key").and_then(|key| labels.get(&key));
-        let is_listed = value.is_some_and(|value| expression.strings_at("values").contains(value));
-        match expression.text_at("operator").as_deref() {
-            Some("In") => is_listed,
-            Some("NotIn") => !is_listed,
-            Some("Exists") => value.is_some(),
-            Some("DoesNotExist") => value.is_none(),
-            _ => false,
-        }
-    };
-    texts(selector.get("matchLabels")).iter().all(|(key, value)| labels.get(key) == Some(value))
-        && selector.items_at("matchExpressions").iter().all(holds)
-}
-
 fn tolerations(cx: &mut Cx<'_>, pod: &Node, place: &mut Table) {
     let mut entries = BTreeSet::new();
     for toleration in pod.items_at("tolerations") {
@@ -229,22 +206,26 @@ impl Workload<'_> {
 
     /// The workloads whose pods a term selects; at least one.
     fn selected(&self, term: &Node) -> Result<Vec<&Object<'_>>, AffinityError> {
-        let namespaces = term.strings_at("namespaces");
+        let mut namespaces = BTreeSet::from_iter(term.strings_at("namespaces"));
         let any_namespace = match term.get("namespaceSelector").filter(|node| !node.is_null()) {
             Some(selector) if !selector.entries().is_empty() => {
                 return Err(AffinityError::NamespaceSelector);
             }
             selector => selector.is_some(),
         };
-        let is_selected = |object: &&Object<'_>| {
-            let in_scope = any_namespace
-                || namespaces.contains(&object.namespace)
-                || namespaces.is_empty() && object.namespace == self.object.namespace;
-            in_scope
-                && object.template().is_some()
-                && term.get("labelSelector").is_some_and(|s| matches(s, &object.pod_labels()))
+        if namespaces.is_empty() {
+            namespaces.insert(self.object.namespace.clone());
+        }
+        let selector = Selector::new(term.get("labelSelector").ok_or(AffinityError::NoPods)?);
+        let selected = match any_namespace {
+            true => self.index.select(None, &selector),
+            false => {
+                namespaces.iter().flat_map(|it| self.index.select(Some(it), &selector)).collect()
+            }
         };
-        let selected: Vec<&Object<'_>> = self.objects.iter().filter(is_selected).collect();
+        // The caller copies their names.
+        self.index.budget.spend(4 * selected.len());
+        let selected = Vec::from_iter(selected.into_iter().map(|at| self.index.workloads[at]));
         if selected.is_empty() {
             return Err(AffinityError::NoPods);
         }
@@ -254,9 +235,10 @@ impl Workload<'_> {
     fn priority(&self, cx: &mut Cx<'_>, place: &mut Table) {
         let (name, at) = (self.pod.text_at("priorityClassName"), &self.pod.at);
         let name = name.filter(|name| !name.is_empty());
-        let mut classes = self.objects.iter().filter(|object| object.kind == "PriorityClass");
+        let classes = self.index.of_kind("PriorityClass").iter().copied();
+        let mut classes = classes.take_while(|_| self.index.budget.spend(1));
         let class = match &name {
-            Some(name) => classes.find(|class| class.name == *name),
+            Some(name) => self.index.find_global("PriorityClass", name),
             None => classes.find(|class| is_true(class.node, "globalDefault")),
         };
         let value =

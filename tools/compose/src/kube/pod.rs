@@ -52,6 +52,8 @@ pub(super) fn pod(
     spec: &Node,
     document: &mut Document,
 ) -> Result<(), Error> {
+    let containers = spec.items_at("initContainers").len() + spec.items_at("containers").len();
+    crate::verify::check_containers(&object.name, containers, &spec.at)?;
     let mut volumes = volumes(cx, object, spec, document);
     for claim in object.spec().get("volumeClaimTemplates").map(Node::items).unwrap_or_default() {
         let name = claim
@@ -78,6 +80,7 @@ pub(super) fn pod(
             let pod = super::container::Pod { object, spec, volumes: &volumes, is_init };
             let container = super::container::container(cx, &pod, node, document)?;
             document.containers.push(container);
+            cx.index.budget.check(&node.at)?;
         }
     }
     let maps = [Some(object.node), object.template()].map(|it| it?.at_path("metadata.labels"));
@@ -95,6 +98,7 @@ pub(super) fn pod(
                 }
                 for item in value.get("sysctls").map(Node::items).unwrap_or_default() {
                     let name = item.get("name").and_then(Node::scalar).unwrap_or_default();
+                    cx.index.budget.spend(app::PARSE_STEPS);
                     app::sysctl(
                         &mut cx.notes,
                         &object.name,

@@ -2,13 +2,14 @@
 
 use compact::{BTreeMap, BTreeSet};
 
-use super::placement::matches;
+use super::index::{Index, LabelIndex, Labels, Selector};
 use super::{Cx, Object, service, texts};
 use crate::allow::{self, Cidr, Peer, Rule};
-use crate::app;
+use crate::budget::Budget;
 use crate::note::Weight;
 use crate::write::Document;
 use crate::yaml::Node;
+use crate::{Error, app};
 
 pub(super) const KIND: &str = "NetworkPolicy";
 /// The `--force` value that leaves all policies out.
@@ -19,7 +20,8 @@ const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 /// The labels that usually hold a workload's name.
 const NAME_LABELS: [&str; 4] = ["app.kubernetes.io/name", "app", "k8s-app", "name"];
 
-type Labels = BTreeMap<String, String>;
+/// Port numbers by their names.
+type NamedPorts = BTreeMap<String, BTreeSet<u16>>;
 
 /// The rules of one app; `None` allows everything.
 #[derive(Clone, Default)]
@@ -30,20 +32,26 @@ struct Sides {
 
 /// What the selectors of a policy can match.
 struct Cluster<'a> {
-    workloads: Vec<(&'a Object<'a>, Labels)>,
+    index: &'a Index<'a>,
+    /// Of each workload, and of all together.
+    named_ports: Vec<NamedPorts>,
+    all_named_ports: NamedPorts,
     /// For each workload, the ports that an Ingress leads to.
     routed_ports: Vec<BTreeSet<u16>>,
-    namespaces: BTreeMap<String, Labels>,
+    /// In the order of `namespace_labels`.
+    namespaces: Vec<String>,
+    namespace_labels: LabelIndex,
 }
 
 pub(super) fn restrict(
     cx: &mut Cx<'_>,
     objects: &[Object<'_>],
     apps: &mut [(&Object<'_>, Document)],
-) {
-    let cluster = Cluster::new(objects, apps);
+) -> Result<(), Error> {
+    let index = cx.index;
+    let cluster = Cluster::new(index, objects, apps);
     let mut sides = vec![Sides::default(); apps.len()];
-    for policy in objects.iter().filter(|object| object.kind == KIND) {
+    for policy in index.of_kind(KIND) {
         if cx.request.force.contains(FORCE) {
             policy.node.consume();
             let note = "the policy is left out, so all traffic is allowed; without this `--force` \
@@ -52,8 +60,9 @@ pub(super) fn restrict(
         } else {
             cluster.apply(cx, policy, &mut sides);
         }
+        index.budget.check(&policy.node.at)?;
     }
-    let ranges = source_ranges(objects, apps);
+    let ranges = source_ranges(index, apps);
     for (((object, document), sides), ranges) in apps.iter_mut().zip(sides).zip(ranges) {
         let is_open = |rules: &Vec<Rule>| {
             Peer::everyone().into_iter().all(|peer| rules.contains(&peer.into()))
@@ -61,7 +70,7 @@ pub(super) fn restrict(
         let [from, to] = [sides.from, sides.to].map(|rules| rules.filter(|rules| !is_open(rules)));
         let from = match ranges.is_empty() {
             true => from,
-            false => Some(limited(from, &ranges, document)),
+            false => Some(limited(from, &ranges, document, &index.budget)),
         };
         if let Some(rules) = &from {
             if !document.publish.is_empty()
@@ -84,10 +93,11 @@ pub(super) fn restrict(
             allow::note(&mut cx.notes, &cx.request.flock, app, "[allow]", &object.node.at, text);
         }
     }
+    Ok(())
 }
 
 impl<'a> Cluster<'a> {
-    fn new(objects: &[Object<'_>], apps: &[(&'a Object<'a>, Document)]) -> Self {
+    fn new(index: &'a Index<'a>, objects: &[Object<'_>], apps: &[(&Object<'_>, Document)]) -> Self {
         let mut namespaces = BTreeMap::<String, Labels>::new();
         for object in objects {
             match object.kind.as_str() {
@@ -98,30 +108,36 @@ impl<'a> Cluster<'a> {
                 _ => drop(namespaces.entry(object.namespace.clone()).or_default()),
             }
         }
-        for (name, labels) in &mut namespaces {
+        let (mut names, mut namespace_labels) = (Vec::new(), LabelIndex::default());
+        for (name, mut labels) in namespaces {
             labels.insert(NAMESPACE_NAME.into(), name.clone());
+            namespace_labels.push(labels);
+            names.push(name);
         }
-        let workloads = apps.iter().map(|(object, _)| (*object, object.pod_labels())).collect();
+        let named_ports = Vec::from_iter(index.workloads.iter().map(|it| named_ports(it)));
+        let mut all_named_ports = NamedPorts::new();
+        for (name, ports) in named_ports.iter().flatten() {
+            all_named_ports.entry(name.clone()).or_default().extend(ports.iter().copied());
+        }
         let routed = |(_, document): &(_, Document)| {
             let routes = document.publish.iter().filter(|entry| entry.get("host").is_some());
             routes.filter_map(allow::target).collect()
         };
-        Self { workloads, routed_ports: apps.iter().map(routed).collect(), namespaces }
-    }
-
-    /// The indices of the workloads that a selector matches. Without one, all match.
-    fn selected(&self, namespace: &str, selector: Option<&Node>) -> Vec<usize> {
-        let is_selected = |at: &usize| {
-            let (object, labels) = &self.workloads[*at];
-            object.namespace == namespace
-                && selector.is_none_or(|selector| matches(selector, labels))
-        };
-        (0..self.workloads.len()).filter(is_selected).collect()
+        let routed_ports = apps.iter().map(routed).collect();
+        Self {
+            index,
+            named_ports,
+            all_named_ports,
+            routed_ports,
+            namespaces: names,
+            namespace_labels,
+        }
     }
 
     fn apply(&self, cx: &mut Cx<'_>, policy: &Object<'_>, sides: &mut [Sides]) {
         let spec = policy.spec();
-        let targets = self.selected(&policy.namespace, spec.get("podSelector"));
+        let (selector, budget) = (spec.get("podSelector").map(Selector::new), &self.index.budget);
+        let targets = self.index.select(Some(&policy.namespace), &selector.unwrap_or_default());
         if targets.is_empty() {
             policy.node.consume();
             let note = "the policy selects no workload of the input, so it has no effect; pass it \
@@ -141,12 +157,12 @@ impl<'a> Cluster<'a> {
             for rule in spec.items_at("ingress") {
                 let peers = self.peers(cx, policy, rule.items_at("from"));
                 let has_controller = rule.items_at("from").iter().any(is_ingress_controller);
-                for at in &targets {
-                    let Some(ports) = ports(cx, policy, rule, &self.workloads[*at..=*at]) else {
+                for at in targets.iter().take_while(|_| budget.spend(2)) {
+                    let Some(ports) = ports(cx, policy, rule, &self.named_ports[*at]) else {
                         continue;
                     };
                     let from = sides[*at].from.get_or_insert_default();
-                    from.extend(rules(&peers, &ports));
+                    from.extend(rules(&peers, &ports, 1, budget));
                     // The built-in ingress replaces the controller, and judges clients by address.
                     let mut routed = self.routed_ports[*at].clone();
                     routed.retain(|port| ports.is_empty() || ports.contains(port));
@@ -160,8 +176,8 @@ impl<'a> Cluster<'a> {
             let mut all = Vec::new();
             for rule in spec.items_at("egress") {
                 let peers = self.peers(cx, policy, rule.items_at("to"));
-                if let Some(ports) = ports(cx, policy, rule, &self.workloads) {
-                    all.extend(rules(&peers, &ports));
+                if let Some(ports) = ports(cx, policy, rule, &self.all_named_ports) {
+                    all.extend(rules(&peers, &ports, 1 + targets.len(), budget));
                 }
             }
             targets.iter().for_each(|at| sides[*at].to.get_or_insert_default().extend(all.clone()));
@@ -173,10 +189,12 @@ impl<'a> Cluster<'a> {
             return Peer::everyone();
         }
         let mut peers = Vec::new();
-        for entry in entries {
+        for entry in entries.iter().take_while(|_| self.index.budget.spend(1)) {
             if let Some(block) = entry.get("ipBlock") {
                 let holes = block.strings_at("except");
                 let holes: Vec<Cidr> = holes.iter().filter_map(|hole| Cidr::parse(hole)).collect();
+                // A hole splits a range at most once for each bit.
+                self.index.budget.spend(32 * holes.len());
                 let range = block.text_at("cidr").and_then(|text| Cidr::parse(&text));
                 peers.extend(range.iter().flat_map(|range| range.without(&holes)).map(Peer::Range));
                 continue;
@@ -219,7 +237,9 @@ impl<'a> Cluster<'a> {
         if is_empty(selector) {
             return None;
         }
-        let known = self.namespaces.iter().filter(|(_, labels)| matches(selector, labels));
+        let parsed = Selector::new(selector);
+        let known = self.namespace_labels.select(None, &parsed, &self.index.budget);
+        self.index.budget.spend(4 * known.len());
         // A namespace outside the input is known by its name alone.
         let expressions = selector.items_at("matchExpressions").iter();
         let names = expressions.flat_map(|expression| expression.strings_at("values"));
@@ -227,29 +247,41 @@ impl<'a> Cluster<'a> {
             names.chain([NAMESPACE_NAME, "name"].iter().filter_map(|key| label(selector, key)));
         let is_named = |name: &String| {
             let labels = [NAMESPACE_NAME, "name"].map(|key| (key.to_owned(), name.clone()));
-            *name == app::name(name) && !name.is_empty() && matches(selector, &labels.into())
+            *name == app::name(name)
+                && !name.is_empty()
+                && self.index.budget.spend(parsed.steps())
+                && parsed.matches(&labels.into())
         };
-        Some(known.map(|(name, _)| name.clone()).chain(names.filter(is_named)).collect())
+        Some(
+            known
+                .into_iter()
+                .map(|at| self.namespaces[at].clone())
+                .chain(names.filter(is_named))
+                .collect(),
+        )
     }
 
     /// The apps that a peer selects.
     fn apps(&self, policy: &Object<'_>, peer: &Node) -> Vec<Peer> {
         let pods = peer.get("podSelector").filter(|selector| !is_empty(selector));
-        let namespaces = match self.namespaces(policy, peer) {
-            None if pods.is_none() => return vec![Peer::Apps("namespace".into())],
-            None => self.namespaces.keys().cloned().collect(),
-            Some(namespaces) => namespaces,
+        let namespaces = self.namespaces(policy, peer);
+        let Some(selector) = pods.map(Selector::new) else {
+            let Some(namespaces) = namespaces else { return vec![Peer::Apps("namespace".into())] };
+            return namespaces.iter().map(|it| Peer::Apps(format!("namespace == {it}"))).collect();
         };
-        let of_namespace = |namespace: &String| {
-            if pods.is_none() {
-                return vec![Peer::Apps(format!("namespace == {namespace}"))];
-            }
-            let selected = self.selected(namespace, pods).into_iter();
-            let names: Vec<String> =
-                selected.map(|at| app::name(&self.workloads[at].0.name)).collect();
-            Peer::named(&names, foreign(policy, namespace))
+        let selected: Vec<usize> = match namespaces {
+            None => self.index.select(None, &selector),
+            Some(all) => all.iter().flat_map(|it| self.index.select(Some(it), &selector)).collect(),
         };
-        namespaces.iter().flat_map(of_namespace).collect()
+        self.index.budget.spend(4 * selected.len());
+        let mut names = BTreeMap::<&str, Vec<String>>::new();
+        for workload in selected.into_iter().map(|at| self.index.workloads[at]) {
+            names.entry(&workload.namespace).or_default().push(app::name(&workload.name));
+        }
+        names
+            .iter()
+            .flat_map(|(namespace, names)| Peer::named(names, foreign(policy, namespace)))
+            .collect()
     }
 }
 
@@ -275,18 +307,25 @@ fn is_ingress_controller(peer: &Node) -> bool {
     })
 }
 
-fn rules(peers: &[Peer], ports: &BTreeSet<u16>) -> Vec<Rule> {
+/// `copies` of the result will be made.
+fn rules(peers: &[Peer], ports: &BTreeSet<u16>, copies: usize, budget: &Budget) -> Vec<Rule> {
+    let name_bytes = |peer: &Peer| if let Peer::Apps(selector) = peer { selector.len() } else { 0 };
+    let bytes: usize = peers.iter().map(|peer| 256 + name_bytes(peer) + 16 * ports.len()).sum();
+    if !budget.spend_bytes(copies.saturating_mul(bytes)) {
+        return Vec::new();
+    }
     peers.iter().map(|peer| Rule { peer: peer.clone(), ports: ports.clone() }).collect()
 }
 
-/// The ports of a policy's rule: empty for all, `None` if it has only names that `servers` lack.
+/// The ports of a policy's rule: empty for all, `None` if it has only unknown names.
 fn ports(
     cx: &mut Cx<'_>,
     policy: &Object<'_>,
     rule: &Node,
-    servers: &[(&Object<'_>, Labels)],
+    named: &NamedPorts,
 ) -> Option<BTreeSet<u16>> {
-    let entries = rule.items_at("ports");
+    let (entries, budget) = (rule.items_at("ports"), &cx.index.budget);
+    budget.spend(entries.len()).then_some(())?;
     let (mut ports, mut is_any) = (BTreeSet::new(), entries.is_empty());
     for entry in entries {
         let Some(port) = entry.text_at("port") else {
@@ -294,12 +333,14 @@ fn ports(
             continue;
         };
         let Ok(first) = port.parse::<u16>() else {
-            ports.extend(servers.iter().flat_map(|(server, _)| named_ports(server, &port)));
+            ports.extend(
+                named.get(&port).into_iter().flatten().copied().take_while(|_| budget.spend(1)),
+            );
             continue;
         };
         let last = entry.integer_at("endPort").unwrap_or(first);
         is_any |= first <= 1 && last == u16::MAX;
-        ports.extend((first.max(1)..=last).take(PORTS_MAX + 1));
+        ports.extend((first.max(1)..=last).take(PORTS_MAX + 1).take_while(|_| budget.spend(1)));
     }
     if ports.len() > PORTS_MAX && !is_any {
         let note = format!("a rule has more than {PORTS_MAX} ports, so it cannot be converted");
@@ -309,20 +350,24 @@ fn ports(
     if is_any { Some(BTreeSet::new()) } else { Some(ports).filter(|ports| !ports.is_empty()) }
 }
 
-fn named_ports(workload: &Object<'_>, name: &str) -> Vec<u16> {
+fn named_ports(workload: &Object<'_>) -> NamedPorts {
     let containers = workload.template().map(|pod| pod.items_at("spec.containers"));
-    let ports = containers.unwrap_or_default().iter().flat_map(|node| node.items_at("ports"));
-    let ports = ports.filter(|port| port.text_at("name").as_deref() == Some(name));
-    ports.filter_map(|port| port.integer_at("containerPort")).collect()
+    let mut all = NamedPorts::new();
+    for port in containers.unwrap_or_default().iter().flat_map(|node| node.items_at("ports")) {
+        if let Some(name) = port.text_at("name") {
+            all.entry(name).or_default().extend(port.integer_at::<u16>("containerPort"));
+        }
+    }
+    all
 }
 
 /// For each app, the client addresses of the ports that only some may use.
 fn source_ranges(
-    objects: &[Object<'_>],
+    index: &Index<'_>,
     apps: &[(&Object<'_>, Document)],
 ) -> Vec<BTreeMap<u16, Vec<Cidr>>> {
     let mut all = vec![BTreeMap::<u16, Vec<Cidr>>::new(); apps.len()];
-    for object in objects.iter().filter(|object| object.kind == "Service") {
+    for object in index.of_kind("Service") {
         let spec = object.spec();
         if spec.text_at("type").as_deref() != Some("LoadBalancer") {
             continue;
@@ -331,8 +376,9 @@ fn source_ranges(
         if ranges.is_empty() {
             continue;
         }
-        for at in service::selected(object, apps) {
-            let ports = spec.items_at("ports").iter();
+        for at in service::selected(index, object) {
+            let ports =
+                spec.items_at("ports").iter().take_while(|_| index.budget.spend(ranges.len()));
             for port in ports.filter_map(|port| service::target_port(port, &apps[at].1)) {
                 all[at]
                     .entry(port)
@@ -349,6 +395,7 @@ fn limited(
     rules: Option<Vec<Rule>>,
     ranges: &BTreeMap<u16, Vec<Cidr>>,
     document: &Document,
+    budget: &Budget,
 ) -> Vec<Rule> {
     let published: BTreeSet<u16> = document.publish.iter().filter_map(allow::target).collect();
     let mut done = Vec::new();
@@ -357,10 +404,16 @@ fn limited(
             done.push(rule);
             continue;
         };
+        if !budget.spend(published.len()) {
+            break;
+        }
         for port in
             published.iter().filter(|port| rule.ports.is_empty() || rule.ports.contains(port))
         {
             let allowed = ranges.get(port).map_or(&[Cidr::ALL][..], Vec::as_slice).iter();
+            if !budget.spend(8 * allowed.len()) {
+                return done;
+            }
             let allowed = allowed.filter_map(|range| range.intersection(own));
             done.extend(
                 allowed.map(|range| Rule { peer: Peer::Range(range), ports: [*port].into() }),

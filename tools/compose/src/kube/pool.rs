@@ -2,21 +2,25 @@
 
 use std::net::Ipv4Addr;
 
-use compact::BTreeMap;
+use compact::{BTreeMap, BTreeSet};
 
 use super::{Cx, Object};
 use crate::app;
 use crate::note::Weight;
 
-/// By namespace and app, the addresses that this conversion has chosen.
-pub(super) type Assignments = BTreeMap<(String, String), Ipv4Addr>;
+#[derive(Default)]
+pub(super) struct Assignments {
+    /// By namespace and app, the addresses that this conversion has chosen.
+    chosen: BTreeMap<(String, String), Ipv4Addr>,
+    /// Those, and the addresses that apps have or Services ask for; filled at the first choice.
+    taken: Option<BTreeSet<Ipv4Addr>>,
+}
 
 /// `None` leaves the Service's ports open on every node.
 pub(super) fn address(
     cx: &mut Cx<'_>,
     service: &Object<'_>,
     workload: &Object<'_>,
-    objects: &[Object<'_>],
 ) -> Option<Ipv4Addr> {
     service.spec().text_at("type").filter(|kind| kind == "LoadBalancer")?;
     let flock = &cx.request.flock;
@@ -42,16 +46,19 @@ pub(super) fn address(
         return None;
     }
     let own = ports.iter().filter_map(|it| it.address).find(|ip| pool.contains(ip));
-    let taken = flock.specs.iter().flat_map(|spec| &spec.publish).filter_map(|it| it.address);
-    let taken = taken.chain(cx.pool.values().copied()).chain(objects.iter().filter_map(requested));
-    let taken = Vec::from_iter(taken);
+    let taken = cx.pool.taken.get_or_insert_with(|| {
+        let deployed =
+            flock.specs.iter().flat_map(|spec| &spec.publish).filter_map(|it| it.address);
+        deployed.chain(cx.index.of_kind("Service").iter().filter_map(|it| requested(it))).collect()
+    });
     let free = pool.iter().copied().find(|ip| !taken.contains(ip));
-    let chosen = own.or(cx.pool.get(&key).copied()).or(free);
+    let chosen = own.or(cx.pool.chosen.get(&key).copied()).or(free);
+    taken.extend(chosen);
     note(match chosen {
         Some(ip) => format!("it has the address {ip}"),
         None => "the pool has no free address, so its ports are open on every node".into(),
     });
-    cx.pool.extend(chosen.map(|ip| (key, ip)));
+    cx.pool.chosen.extend(chosen.map(|ip| (key, ip)));
     chosen
 }
 

@@ -51,6 +51,7 @@ fn of_source(
         ["configMap", "secret"].iter().find_map(|kind| Some((*kind, source.get(kind)?)))?;
     let is_secret = kind == "secret";
     let map = node.text_at("secretName").or_else(|| node.text_at("name")).unwrap_or_default();
+    cx.index.budget.spend_bytes(node.items_at("items").len() * map.len());
     let default_mode = mode(projected.unwrap_or(node), "defaultMode");
     let file = |key: String, path: String, mode: Option<u32>| File {
         is_secret,

@@ -8,12 +8,15 @@ mod ingress;
 mod nginx;
 mod traefik;
 
+use compact::BTreeMap;
+
+use super::index::Index;
 use super::{Cx, Object, service};
 use crate::note::Weight;
 use crate::routes::{self, Route, RouteError, Secrets};
 use crate::write::{Document, Table, Toml};
 use crate::yaml::Node;
-use crate::{Source, ValueObject, values};
+use crate::{Error, Source, ValueObject};
 
 /// The kinds that are read here.
 pub(super) const KINDS: [&str; 5] =
@@ -25,7 +28,11 @@ type Routes = Vec<(Option<usize>, Route)>;
 /// One object with routes, and what they may refer to.
 struct Scope<'a, 'b> {
     object: &'a Object<'b>,
-    objects: &'a [Object<'b>],
+    index: &'a Index<'a>,
+    /// Middlewares by Traefik's name for them.
+    middlewares: &'a BTreeMap<String, &'a Object<'a>>,
+    /// An object that may guard any route of a Gateway.
+    policy: Option<&'a Object<'b>>,
     apps: &'a [(&'a Object<'b>, Document)],
 }
 
@@ -33,9 +40,15 @@ pub(super) fn publish<'b>(
     cx: &mut Cx<'_>,
     objects: &[Object<'b>],
     apps: &mut [(&Object<'b>, Document)],
-) {
+) -> Result<(), Error> {
+    let (index, policy) = (cx.index, objects.iter().find(|it| gateway::is_policy(it)));
+    let middlewares = index.of_kind("Middleware").iter().rev();
+    let middlewares = &middlewares
+        .map(|it| (format!("{}-{}@kubernetescrd", it.namespace, it.name), *it))
+        .collect();
     for object in objects {
-        let (scope, values_before) = (Scope { object, objects, apps }, cx.values.len());
+        let (scope, values_before) =
+            (Scope { object, index, middlewares, policy, apps }, cx.values.list.len());
         let routes = match object.kind.as_str() {
             "Ingress" => ingress::routes(cx, &scope),
             "IngressRoute" => traefik::routes(cx, &scope),
@@ -51,7 +64,9 @@ pub(super) fn publish<'b>(
             );
             cx.notes.change("routes", kind, name, &node.at, text);
         }
+        index.budget.check(&object.node.at)?;
     }
+    Ok(())
 }
 
 fn add(
@@ -60,9 +75,9 @@ fn add(
     routes: Routes,
     apps: &mut [(&Object<'_>, Document)],
 ) -> Result<(), RouteError> {
-    let near = apps.iter().position(|(app, _)| app.namespace == object.namespace);
+    let near = cx.index.in_namespace(&object.namespace).first().copied();
     let fallback = routes.iter().find_map(|(app, _)| *app).or(near);
-    let mut by_app = compact::BTreeMap::<usize, Vec<Route>>::new();
+    let mut by_app = BTreeMap::<usize, Vec<Route>>::new();
     for (app, route) in routes {
         routes::merge(
             by_app.entry(app.or(fallback).ok_or(RouteError::NoApp)?).or_default(),
@@ -71,6 +86,7 @@ fn add(
     }
     let mut changed = Vec::new();
     for (app, routes) in by_app {
+        cx.index.budget.spend_on_route(apps[app].1.publish.len())?;
         let mut entries = apps[app].1.publish.clone();
         let is_encrypted = routes.iter().any(|route| route.tls != "none");
         let is_taken = |entry: &mut Table| {
@@ -83,7 +99,7 @@ fn add(
         routes::publish(
             &routes,
             &mut entries,
-            &mut Secrets { values: &mut cx.values, namespace, owner },
+            &mut Secrets { values: &mut cx.values, budget: &cx.index.budget, namespace, owner },
         )?;
         changed.push((app, entries, has_yielded));
     }
@@ -121,20 +137,15 @@ fn check_class(class: &str) -> Result<(), RouteError> {
     }
 }
 
-impl<'a, 'b> Scope<'a, 'b> {
-    fn find(&self, kind: &str, namespace: &str, name: &str) -> Option<&'a Object<'b>> {
-        self.objects
-            .iter()
-            .find(|it| (&*it.kind, &*it.namespace, &*it.name) == (kind, namespace, name))
-    }
-
+impl Scope<'_, '_> {
     /// The app and its port behind a Service of the object's namespace. `port` may be a name.
     fn backend(&self, name: String, port: String) -> Result<(usize, u16), RouteError> {
-        let found = self.find("Service", &self.object.namespace, &name).and_then(|service| {
-            let [app] = service::selected(service, self.apps)[..] else { return None };
+        let found = self.index.find("Service", &self.object.namespace, &name).and_then(|service| {
+            let [app] = service::selected(self.index, service)[..] else { return None };
             let is_it =
                 |item: &&Node| text(item, &["port"]) == port || text(item, &["name"]) == port;
-            let item = service.spec().items_at("ports").iter().find(is_it)?;
+            let items = service.spec().items_at("ports").iter();
+            let item = items.take_while(|_| self.index.budget.spend(2)).find(is_it)?;
             Some((app, service::target_port(item, &self.apps[app].1)?))
         });
         found.ok_or(RouteError::Backend { service: name, port })
@@ -162,6 +173,6 @@ impl<'a, 'b> Scope<'a, 'b> {
         };
         let (name, bytes) = (secret, [certificate, key].join(&b'\n'));
         let value = ValueObject { is_secret: true, namespace, name, bytes, source: Source::Inline };
-        format!("secret:{}", values::add(&mut cx.values, value))
+        format!("secret:{}", cx.values.add(value))
     }
 }

@@ -2,9 +2,9 @@
 
 use sched::spec::host_access::{NETWORK, PID, PRIVILEGED};
 
+use super::Cx;
 use super::container::Pod;
-use super::{Cx, texts};
-use crate::app::caps;
+use crate::app::{PARSE_STEPS, caps};
 use crate::load::is_true;
 use crate::note::{SECURITY_MODULES, Weight};
 use crate::scalar::{Type, truth, whole_number};
@@ -33,11 +33,11 @@ pub(super) fn translate(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut
         table.push("groups", group);
     }
     let list = |key: &str| own?.get("capabilities")?.get(key);
+    cx.index.budget.spend(PARSE_STEPS * list("add").map_or(0, |it| it.items().len()));
     caps(&mut cx.notes, name, (list("add"), list("drop")), table);
-    let annotations =
-        texts(pod.object.template().and_then(|it| it.at_path("metadata.annotations")));
+
     let key = format!("{APPARMOR}/{}", node.text_at("name").unwrap_or_default());
-    if annotations.get(&key).is_some_and(|profile| profile.starts_with("localhost/")) {
+    if pod.object.pod_annotation(&key).is_some_and(|profile| profile.starts_with("localhost/")) {
         cx.notes.unenforced(APPARMOR, name, &node.at, SECURITY_MODULES);
     }
 }

@@ -2,23 +2,32 @@
 
 mod node_ports;
 
+use compact::BTreeSet;
+
+use super::index::{Index, Selector};
 use super::{Cx, Object, inline, texts};
-use crate::app::{self, checked};
+use crate::app;
 use crate::note::Weight;
 use crate::ports::free::{FreePorts, Target};
+use crate::verify::Verifier;
 use crate::write::{Document, Table, Toml};
-use crate::yaml::{Key, Node};
+use crate::yaml::Node;
 use crate::{App, Error};
 
 /// Writes Services into their apps' documents, and returns those that need an app of their own.
 pub(super) fn services(
     cx: &mut Cx<'_>,
-    objects: &[Object<'_>],
+    verifier: &mut Verifier<'_>,
     apps: &mut [(&Object<'_>, Document)],
 ) -> Result<Vec<App>, Error> {
-    let (mut names, mut free) = (Vec::new(), node_ports::unused(&cx.request.flock, objects));
-    for service in objects.iter().filter(|object| object.kind == "Service") {
-        let targets = selected(service, apps);
+    let index = cx.index;
+    let (mut names, mut free) = (Vec::new(), node_ports::unused(&cx.request.flock, index));
+    let workloads =
+        BTreeSet::from_iter(apps.iter().map(|(it, _)| (&it.namespace, app::name(&it.name))));
+    for service in index.of_kind("Service") {
+        let targets = selected(index, service);
+        index.budget.spend(targets.len() * (5 + 20 * service.spec().items_at("ports").len()));
+        index.budget.check(&service.node.at)?;
         if targets.is_empty() {
             service.node.consume();
             let note = "the Service selects no pods in the input files; for backends outside the \
@@ -29,7 +38,7 @@ pub(super) fn services(
         let name = app::name(&service.name);
         let own = targets.iter().find(|at| app::name(&apps[**at].0.name) == name);
         for at in &targets {
-            let address = super::pool::address(cx, service, apps[*at].0, objects);
+            let address = super::pool::address(cx, service, apps[*at].0);
             publish(cx, &mut free, service, address, &mut apps[*at].1);
         }
         note_addresses(cx, service);
@@ -41,11 +50,7 @@ pub(super) fn services(
             apps[*own].1.table("service").0.extend(route.0);
             continue;
         }
-        if own.is_some()
-            || apps.iter().any(|(object, _)| {
-                object.namespace == service.namespace && app::name(&object.name) == name
-            })
-        {
+        if workloads.contains(&(&service.namespace, name.clone())) {
             let note = "a workload has the same name as this Service, so the name resolves only \
                         to that workload";
             cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
@@ -59,24 +64,18 @@ pub(super) fn services(
                 .table("service")
                 .push("apps", format!("app == {}", app::name(&apps[at].0.name)));
         }
-        names.push(checked(
-            &Key { name: service.name.clone(), at: service.node.at.clone() },
-            &document,
-        )?);
+        names.push(verifier.app(&service.key(), None, &document)?);
     }
     Ok(names)
 }
 
 /// Indices of the apps that a Service selects.
-pub(super) fn selected(service: &Object<'_>, apps: &[(&Object<'_>, Document)]) -> Vec<usize> {
-    let selector = texts(service.spec().get("selector"));
-    let is_selected = |object: &Object<'_>| {
-        let labels = object.pod_labels();
-        !selector.is_empty()
-            && object.namespace == service.namespace
-            && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
-    };
-    (0..apps.len()).filter(|at| is_selected(apps[*at].0)).collect()
+pub(super) fn selected(index: &Index<'_>, service: &Object<'_>) -> Vec<usize> {
+    let selector = Selector::of_labels(service.spec().get("selector"));
+    if selector.is_empty() || !index.budget.spend(selector.steps()) {
+        return Vec::new();
+    }
+    index.select(Some(&service.namespace), &selector)
 }
 
 /// The containers' port behind one of a Service's ports.
@@ -194,9 +193,8 @@ fn publish(
         }
         if set_protocol(cx, service, item, &mut table)
             && matches!(kind.as_str(), "LoadBalancer" | "NodePort")
-            && !document.publish.contains(&table)
         {
-            document.publish.push(table);
+            document.add_publish(table);
         }
     }
     if spec.get("sessionAffinity").and_then(Node::scalar).as_deref() == Some("ClientIP") {

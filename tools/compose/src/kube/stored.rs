@@ -7,7 +7,7 @@ use compact::BTreeMap;
 
 use super::{Cx, Object, claims, disruption, policies, routes};
 use crate::yaml::{self, At, Node, Value};
-use crate::{Error, Note, Request, Source, ValueObject, app, values};
+use crate::{Error, Note, Request, Source, ValueObject, app};
 
 /// In place of a file's name, in the positions of stored objects.
 const FILE: &str = "(deployed object)";
@@ -66,7 +66,7 @@ pub(super) fn is_known(note: &Note, request: &Request) -> bool {
 }
 
 /// `None` if no later conversion needs the object.
-pub(super) fn of(cx: &Cx<'_>, object: &Object<'_>, file: &Path) -> Option<SourceObject> {
+pub(super) fn of(cx: &mut Cx<'_>, object: &Object<'_>, file: &Path) -> Option<SourceObject> {
     let (namespace, kind, name) =
         (object.namespace.clone(), object.kind.clone(), object.name.clone());
     let app = object.template().map(|_| app::name(&name));
@@ -75,55 +75,74 @@ pub(super) fn of(cx: &Cx<'_>, object: &Object<'_>, file: &Path) -> Option<Source
     if !(is_needed || app.is_some()) || is_left_out {
         return None;
     }
-    let (mut text, mut secrets) = (written(object.node), BTreeMap::new());
+    let (mut text, mut secrets) = (String::new(), BTreeMap::new());
     // An annotation may repeat the values, so nothing else of it is kept.
     if kind == "Secret" {
-        let (keys, mut taken) = (cx.keys(true, &namespace, &name), cx.values.clone());
+        let (keys, values_before) = (cx.keys(true, &namespace, &name), cx.values.list.len());
         for key in keys {
             let Some(bytes) = cx.value(true, &namespace, &name, &key) else { continue };
             let (namespace, name) = (namespace.clone(), format!("{name}.{key}"));
             let value =
                 ValueObject { is_secret: true, namespace, name, bytes, source: Source::Inline };
-            secrets
-                .insert(key, ValueObject { name: values::add(&mut taken, value.clone()), ..value });
+            secrets.insert(key, ValueObject { name: cx.values.add(value.clone()), ..value });
         }
+        // They were added only for their names.
+        cx.values.truncate(values_before);
         let keys = Vec::from_iter(secrets.keys().map(|key| format!("{}: ~", quoted(key))));
         text = format!("{{stringData: {{{}}}}}", keys.join(", "));
+    } else {
+        write(object.node, &mut text);
     }
     Some(SourceObject { namespace, kind, name, app, file: file.to_owned(), text, secrets })
 }
 
 fn quoted(text: &str) -> String {
-    let escaped = text.chars().map(|c| match c {
-        '"' | '\\' | '\n' | '\t' => c.escape_default().to_string(),
-        _ if c.is_control() || c == '\u{feff}' => format!("\\u{:04x}", u32::from(c)),
-        _ => c.to_string(),
-    });
-    format!("\"{}\"", String::from_iter(escaped))
+    let mut out = String::with_capacity(text.len() + 2);
+    out.push('"');
+    for c in text.chars() {
+        match c {
+            '"' | '\\' | '\n' | '\t' => out.extend(c.escape_default()),
+            _ if c.is_control() || c == '\u{feff}' => out += &format!("\\u{:04x}", u32::from(c)),
+            _ => out.push(c),
+        }
+    }
+    out + "\""
 }
 
-/// One line of YAML that reads back as the same tree.
-fn written(node: &Node) -> String {
+/// Appends one line of YAML that reads back as the same tree.
+fn write(node: &Node, out: &mut String) {
+    let separator = |index: usize| if index == 0 { "" } else { ", " };
     match &node.value {
-        Value::Null => "~".to_owned(),
+        Value::Null => out.push('~'),
         Value::Plain(text) if text.chars().all(char::is_alphanumeric) && !text.is_empty() => {
-            text.clone()
+            out.push_str(text);
         }
         // With this tag, a quoted scalar is read like a plain one.
-        Value::Plain(text) => format!("!!int {}", quoted(text)),
-        Value::Text(text) => quoted(text),
-        Value::List(list) => format!("[{}]", Vec::from_iter(list.iter().map(written)).join(", ")),
+        Value::Plain(text) => out.extend(["!!int ", &quoted(text)]),
+        Value::Text(text) => out.push_str(&quoted(text)),
+        Value::List(list) => {
+            out.push('[');
+            for (index, item) in list.iter().enumerate() {
+                out.push_str(separator(index));
+                write(item, out);
+            }
+            out.push(']');
+        }
         Value::Map(map) => {
-            let entries =
-                map.iter().map(|(key, node)| format!("{}: {}", quoted(&key.name), written(node)));
-            format!("{{{}}}", Vec::from_iter(entries).join(", "))
+            out.push('{');
+            for (index, (key, value)) in map.iter().enumerate() {
+                out.extend([separator(index), &quoted(&key.name), ": "]);
+                write(value, out);
+            }
+            out.push('}');
         }
     }
 }
 
 pub(super) fn parse(request: &Request) -> Result<Vec<Node>, Error> {
     let one = |SourceObject { namespace, kind, name, text, .. }: &SourceObject| {
-        let node = yaml::parse(FILE, text).ok().and_then(|mut all| all.pop());
+        // After this marker the parser need not look ahead, so no limit on that applies.
+        let node = yaml::parse(FILE, &format!("--- {text}")).ok().and_then(|mut all| all.pop());
         node.ok_or_else(|| {
             Error::new(format!(
                 "the stored {kind} {namespace}/{name} is damaged; run its file again"
@@ -143,7 +162,8 @@ pub(super) fn object<'a>((stored, node): (&SourceObject, &'a Node)) -> Object<'a
     }
 }
 
-pub(super) fn secret(request: &Request, name: (&str, &str), key: &str) -> Option<Vec<u8>> {
-    let mut own = request.stored.iter().filter(|it| (&*it.namespace, &*it.name) == name);
-    own.find_map(|it| it.secrets.get(key)).map(|value| value.bytes.clone())
+/// The stored Secrets by namespace and name.
+pub(super) fn secrets(request: &Request) -> BTreeMap<(&str, &str), &SourceObject> {
+    let secrets = request.stored.iter().rev().filter(|it| it.kind == "Secret");
+    secrets.map(|it| ((&*it.namespace, &*it.name), it)).collect()
 }

@@ -44,7 +44,7 @@ impl Loader<'_> {
         let own = Bases::new(scope.dir, &document.root, document.tags.clone());
         let mut files = BTreeMap::from([(path.to_owned(), own)]);
         if let Some(Node { value: Value::Map(services), .. }) = document.root.get_mut("services") {
-            for (key, service) in services {
+            for (key, service) in services.iter_mut() {
                 if let Some(at) = service.get("extends").map(|extends| extends.at.clone()) {
                     *service = self.extended(&mut files, (path, &key.name), at, scope)?;
                 }
@@ -104,7 +104,7 @@ impl Loader<'_> {
 
     fn bases(&mut self, path: &Path, scope: &Scope<'_>, at: &At) -> Result<Bases, Error> {
         let dir = path.parent().unwrap_or(Path::new("/"));
-        let mut whole = Node::new(at, Value::Map(Vec::new()));
+        let mut whole = Node::new(at, Value::Map(Default::default()));
         let mut last_tags = Tags::default();
         for Document { root, tags } in
             self.documents(path, &Scope { dir, is_extended: true, ..*scope }, Some(at))?

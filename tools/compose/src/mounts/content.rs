@@ -58,9 +58,8 @@ impl Reader<'_, '_> {
         let binds = all.filter(|it| {
             it.text_at("type").as_deref() == Some("bind") && !is_true(it, "read_only")
         });
-        binds
-            .filter_map(|it| it.text_at("source"))
-            .any(|it| source.starts_with(&it) || Path::new(&it).starts_with(source))
+        let sources = || binds.filter_map(|it| Some(it.text_at("source")?.into())).collect();
+        super::overlaps(self.written.get_or_init(sources), source)
     }
 
     pub(super) fn is_empty(&self, directory: &Path) -> bool {

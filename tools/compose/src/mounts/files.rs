@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use sched::spec::{MOUNTS_MAX, VOLUMES_MAX};
+use compact::BTreeSet;
 
 use super::{From, is_placeholder, mount_entry};
 use crate::depends::Parts;
@@ -18,6 +18,10 @@ use crate::{Request, volume_name};
 
 /// The volume that holds the empty directories of a pod.
 const VOLUME: &str = "mounted-files";
+/// From these counts on, a tmpfs serves instead. They are the limits of a spec in release 0.5, and
+/// stay so, or an upgrade would change specs.
+const FULL_VOLUMES: usize = 16;
+const FULL_MOUNTS: usize = 32;
 /// The node puts files of its own at these paths.
 const NODE_PATHS: [&str; 5] =
     ["/etc/hosts", "/run/secrets", "/run/configs", "/var/run/secrets", "/var/run/configs"];
@@ -55,7 +59,7 @@ pub(crate) fn add_volumes(
     notes: &mut Notes,
 ) {
     let writable = mounts.values().flatten().filter(|mount| !mount.read_only);
-    let written: Vec<PathBuf> = writable
+    let written: BTreeSet<PathBuf> = writable
         .filter_map(|mount| match &mount.from {
             From::Files { source, directory: Some(_) } => Some(source.clone()),
             _ => None,
@@ -77,7 +81,7 @@ pub(crate) fn add_volumes(
                     notes.add(Weight::Differs, "volumes", &mount.target, &mount.at, note);
                     mount.from = From::Files { source, directory: None };
                 }
-            } else if written.iter().any(|dir| source.starts_with(dir)) {
+            } else if source.ancestors().any(|dir| written.contains(dir)) {
                 mount.from = directories.add(&source, base);
                 mount.files.retain(|(path, _)| !is_placeholder(path));
                 mount.no_copy = !mount.files.is_empty();
@@ -95,8 +99,8 @@ pub(crate) fn add_volumes(
 /// Mounts an empty directory at each target.
 pub(crate) fn hide(targets: Vec<String>, container: &mut Table, document: &mut Document) {
     for target in targets {
-        let is_full = document.volumes.len() >= VOLUMES_MAX
-            || matches!(container.get("mounts"), Some(Toml::List(all)) if all.len() >= MOUNTS_MAX);
+        let is_full = document.volumes.len() >= FULL_VOLUMES
+            || matches!(container.get("mounts"), Some(Toml::List(all)) if all.len() >= FULL_MOUNTS);
         if is_full || target.split('/').any(|name| PRIVATE.contains(&name)) {
             container.push("tmpfs", Table::default().with("path", target).with("mode", "0555"));
             continue;

@@ -6,6 +6,7 @@ use compact::BTreeSet;
 use sched::spec::Publish;
 
 use crate::Flock;
+use crate::budget::Budget;
 
 /// A port of an app's pods.
 #[derive(Clone, Copy)]
@@ -18,13 +19,14 @@ pub(crate) struct Target<'a> {
 
 pub(crate) struct FreePorts<'a> {
     flock: &'a Flock,
+    budget: &'a Budget,
     /// The ports that the input names or has been given, each with whether it is for TCP.
     pub(crate) taken: BTreeSet<(u16, bool)>,
 }
 
 impl<'a> FreePorts<'a> {
-    pub(crate) fn new(flock: &'a Flock) -> Self {
-        Self { flock, taken: BTreeSet::new() }
+    pub(crate) fn new(flock: &'a Flock, budget: &'a Budget) -> Self {
+        Self { flock, budget, taken: BTreeSet::new() }
     }
 
     /// The deployed node ports with the target's protocol: those of its app, or of all others.
@@ -59,7 +61,8 @@ impl<'a> FreePorts<'a> {
         ports: impl IntoIterator<Item = u16>,
     ) -> Option<u16> {
         let others = self.of_others(target);
-        let mut free = ports.into_iter().filter(|port| !others.iter().any(|it| it.contains(port)));
+        let ports = ports.into_iter().take_while(|_| self.budget.spend(1));
+        let mut free = ports.filter(|port| !others.iter().any(|it| it.contains(port)));
         free.find(|port| self.taken.insert((*port, target.is_tcp)))
     }
 }

@@ -11,12 +11,16 @@ struct Directive<'a> {
 }
 
 /// `labels` have their keys as they were written, because user names are among them.
-pub(super) fn routes(labels: &Labels) -> Result<Vec<Route>, RouteError> {
+pub(super) fn routes(
+    labels: &Labels,
+    budget: &crate::budget::Budget,
+) -> Result<Vec<Route>, RouteError> {
     let mut routes = Vec::new();
     for (site, hosts) in
         labels.iter().filter(|(key, _)| key.starts_with("caddy") && !key.contains('.'))
     {
-        let directives = labels.iter().filter_map(|(label, value)| {
+        let prefix = format!("{site}.");
+        let directives = super::with_prefix(labels, &prefix).filter_map(|(label, value)| {
             let key = label.strip_prefix(site.as_str())?.strip_prefix('.')?;
             Some(Directive { label, names: key.split('.').collect(), value: value.trim() })
         });
@@ -28,6 +32,7 @@ pub(super) fn routes(labels: &Labels) -> Result<Vec<Route>, RouteError> {
             if template.port == 0 && template.options.get("redirect_to").is_none() {
                 return Err(RouteError::CaddyUpstream);
             }
+            budget.spend_on_route(template.steps() + routes.len() / 4)?;
             let plain = host.strip_prefix("http://");
             let host = plain.unwrap_or(host.trim_start_matches("https://")).to_ascii_lowercase();
             let tls = plain.map_or(template.tls.clone(), |_| "none".into());

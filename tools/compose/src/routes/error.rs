@@ -34,6 +34,11 @@ pub(crate) enum RouteError {
         "the Traefik middleware `{name}` is not defined in the input files, and may be a guard"
     )]
     UnknownMiddleware { name: String },
+    #[error("an app can have at most {} published ports and routes", sched::spec::PUBLISH_MAX)]
+    TooMany,
+    /// The conversion fails with the error of its budget.
+    #[error("the input is too large")]
+    Budget,
     #[error("a route would need `{key}` twice")]
     Repeated { key: String },
     #[error("two different routes lead from {place}")]
@@ -73,4 +78,10 @@ pub(crate) enum RouteError {
     NoHost,
     #[error("the backend {service}:{port} does not match exactly one workload in the input files")]
     Backend { service: String, port: String },
+}
+
+impl crate::budget::Budget {
+    pub(crate) fn spend_on_route(&self, steps: usize) -> Result<(), RouteError> {
+        if self.spend(steps) { Ok(()) } else { Err(RouteError::Budget) }
+    }
 }

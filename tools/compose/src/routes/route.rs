@@ -1,9 +1,14 @@
 //! One host name and path of a proxy, on its way to becoming `[[publish]]` entries.
 
+use compact::BTreeSet;
+use sched::spec::PUBLISH_MAX;
+
 use super::RouteError;
-use crate::app::invalid;
+use crate::app::{PARSE_STEPS, invalid};
+use crate::budget::Budget;
+use crate::values::Values;
 use crate::write::{Table, Toml};
-use crate::{Source, ValueObject, values};
+use crate::{Source, ValueObject};
 
 /// Keys that refuse clients. With `users`, they make a route guarded.
 const GUARDS: [&str; 5] = ["from", "forward_auth", "client_ca", "rate_limit", "max_body"];
@@ -41,7 +46,8 @@ pub(crate) struct Route {
 
 /// Where the secrets of routes go.
 pub(crate) struct Secrets<'a> {
-    pub(crate) values: &'a mut Vec<ValueObject>,
+    pub(crate) values: &'a mut Values,
+    pub(crate) budget: &'a Budget,
     pub(crate) namespace: &'a str,
     /// The service or object that has the routes.
     pub(crate) owner: &'a str,
@@ -83,11 +89,7 @@ impl Route {
 
     /// `side` is [`REQUEST_HEADERS`] or [`RESPONSE_HEADERS`]. An empty value removes the header.
     pub(crate) fn set_header(&mut self, side: &str, name: &str, value: &str) {
-        let old = match self.options.get(side) {
-            Some(Toml::Table(headers)) => headers.clone(),
-            _ => Table::default(),
-        };
-        self.options.set(side, old.with(&name.to_ascii_lowercase(), value));
+        self.options.set_in(side, &name.to_ascii_lowercase(), value);
     }
 
     /// What the path's prefix is at the app, without a trailing slash.
@@ -117,6 +119,12 @@ impl Route {
         }
     }
 
+    /// The steps of the budget for making a copy.
+    pub(crate) fn steps(&self) -> usize {
+        let texts = self.host.len() + self.path.len() + self.users.as_ref().map_or(0, String::len);
+        10 + (texts + self.options.size_bytes()) / 16
+    }
+
     /// What two entries of one app must not share.
     pub(crate) fn place(&self) -> (&str, &str, bool) {
         (&self.host, &self.path, self.match_key() == Some("exact"))
@@ -142,7 +150,7 @@ impl Route {
                 bytes: users.clone().into_bytes(),
                 source: Source::Inline,
             };
-            table.set("basic_auth", format!("secret:{}", values::add(secrets.values, value)));
+            table.set("basic_auth", format!("secret:{}", secrets.values.add(value)));
         }
         table.0.extend(self.options.0.clone());
         table
@@ -158,8 +166,20 @@ pub(crate) fn publish(
     entries: &mut Vec<Table>,
     secrets: &mut Secrets<'_>,
 ) -> Result<(), RouteError> {
-    let (mut all, values_before) = (entries.clone(), secrets.values.len());
+    let values_before = secrets.values.list.len();
+    let new = new_entries(routes, entries, secrets);
+    entries.extend(new.inspect_err(|_| secrets.values.truncate(values_before))?);
+    Ok(())
+}
+
+fn new_entries(
+    routes: &[Route],
+    old: &[Table],
+    secrets: &mut Secrets<'_>,
+) -> Result<Vec<Table>, RouteError> {
+    let mut new = Vec::new();
     for route in routes {
+        secrets.budget.spend_on_route(route.steps() + old.len() / 4)?;
         let redirects = route.redirects.iter().map(|(path, to, status)| {
             let plain =
                 Route { tls: route.tls.clone(), ..Route::new(&route.host, route.port, true) };
@@ -168,16 +188,23 @@ pub(crate) fn publish(
             single
         });
         for table in redirects.chain([route.clone()]).map(|route| route.table(secrets)) {
-            all.extend(Some(table).filter(|table| !all.contains(table)));
+            new.extend(Some(table).filter(|it| !old.contains(it) && !new.contains(it)));
+        }
+        if old.len() + new.len() > PUBLISH_MAX {
+            return Err(RouteError::TooMany);
         }
     }
-    let list = Toml::List(all.iter().cloned().map(Toml::from).collect());
-    if let Some(diagnostic) = invalid("publish", list) {
-        secrets.values.truncate(values_before);
-        return Err(RouteError::InvalidEntry { diagnostic });
+    // Only an entry for the same place, or for a plain port, can clash with a new one.
+    let places = BTreeSet::from_iter(new.iter().map(|it| (it.text("host"), it.text("path"))));
+    let may_clash = |it: &&Table| {
+        it.get("host").is_none() || places.contains(&(it.text("host"), it.text("path")))
+    };
+    let list = Vec::from_iter(old.iter().filter(may_clash).chain(&new).cloned().map(Toml::from));
+    secrets.budget.spend_on_route(PARSE_STEPS * (1 + list.len()) / 2)?;
+    match invalid("publish", Toml::List(list)) {
+        Some(diagnostic) => Err(RouteError::InvalidEntry { diagnostic }),
+        None => Ok(new),
     }
-    *entries = all;
-    Ok(())
 }
 
 /// Adds a route, or joins it with the one for the other scheme: proxies have a router for each.
@@ -187,7 +214,7 @@ pub(crate) fn publish(
 pub(crate) fn merge(routes: &mut Vec<Route>, route: Route) -> Result<(), RouteError> {
     let Some(other) = routes.iter_mut().find(|other| other.place() == route.place()) else {
         routes.push(route);
-        return Ok(());
+        return if routes.len() > PUBLISH_MAX { Err(RouteError::TooMany) } else { Ok(()) };
     };
     let is_alike =
         *other == Route { tls: other.tls.clone(), also_http: other.also_http, ..route.clone() };

@@ -3,8 +3,11 @@
 mod middleware;
 mod rule;
 
+use compact::BTreeMap;
+
 use self::middleware::Middleware;
-use super::{Labels, PathMatch, Route, RouteError, list, merge};
+use super::{Labels, PathMatch, Route, RouteError, list, merge, steps, with_prefix};
+use crate::budget::Budget;
 use crate::scalar::truth;
 
 const ROUTERS: &str = "traefik.http.routers.";
@@ -32,11 +35,13 @@ impl Router<'_> {
     pub(crate) fn routes(
         &self,
         definitions: Definitions<'_>,
+        budget: &Budget,
     ) -> Result<Vec<(i64, Route)>, RouteError> {
+        budget.spend_on_route(self.rule.len())?;
         let priority = if self.priority == 0 { self.rule.len() as i64 } else { self.priority };
         let mut routes = Vec::new();
         for mut route in rule::routes(self.rule, self.port, self.is_https)? {
-            if apply(&self.middlewares, definitions, &mut route)? {
+            if apply(&self.middlewares, definitions, budget, &mut route)? {
                 routes.push((priority, route));
             }
         }
@@ -49,12 +54,17 @@ impl Router<'_> {
 pub(crate) fn apply(
     names: &[String],
     definitions: Definitions<'_>,
+    budget: &Budget,
     route: &mut Route,
 ) -> Result<bool, RouteError> {
+    budget
+        .spend_on_route(route.steps() + names.iter().map(|it| 1 + it.len() / 32).sum::<usize>())?;
     let (mut names, is_plain) = (Vec::from_iter(names.iter().rev().cloned()), route.tls == "none");
     for count in 0.. {
         let Some(name) = names.pop() else { break };
-        match Middleware::new(&name, &definitions(&name)).filter(|_| count < MIDDLEWARES_MAX) {
+        let settings = definitions(&name);
+        budget.spend_on_route(steps(&settings))?;
+        match Middleware::new(&name, &settings).filter(|_| count < MIDDLEWARES_MAX) {
             None if is_plain && name.contains("redirect") => return Ok(false),
             None => return Err(RouteError::UnknownMiddleware { name }),
             Some(it) if is_plain && it.kind == "redirectscheme" => return Ok(false),
@@ -67,21 +77,33 @@ pub(crate) fn apply(
     Ok(true)
 }
 
-/// Whether a guarded router of higher priority takes all requests of this route. The ingress goes
-/// by the longest path, and would let them past the guard.
-pub(crate) fn is_shadowed((priority, route): &(i64, Route), all: &[(i64, Route)]) -> bool {
-    all.iter().any(|(other_priority, other)| {
-        let rest = route.path.strip_prefix(&other.path).filter(|_| other.place() != route.place());
-        let covers = |rest: &str| match other.matching {
-            PathMatch::Segments => rest.is_empty() || rest.starts_with('/'),
-            PathMatch::Text => true,
-            PathMatch::Exact => false,
-        };
-        other_priority > priority
-            && other.is_guarded()
-            && other.host == route.host
-            && rest.is_some_and(covers)
-    })
+/// The guarded routes by host name, each with its priority.
+pub(crate) struct Guards(BTreeMap<String, Vec<(i64, Route)>>);
+
+impl Guards {
+    pub(crate) fn new<'a>(all: impl Iterator<Item = &'a (i64, Route)>) -> Self {
+        let mut by_host = BTreeMap::<String, Vec<(i64, Route)>>::new();
+        for ranked in all.filter(|(_, route)| route.is_guarded()) {
+            by_host.entry(ranked.1.host.clone()).or_default().push(ranked.clone());
+        }
+        Self(by_host)
+    }
+
+    /// Whether a guarded router of higher priority takes all requests of this route. The ingress
+    /// goes by the longest path, and would let them past the guard.
+    pub(crate) fn shadow(&self, (priority, route): &(i64, Route), budget: &Budget) -> bool {
+        let others = self.0.get(&route.host).filter(|others| budget.spend(others.len()));
+        others.into_iter().flatten().any(|(other_priority, other)| {
+            let covers = |rest: &str| match other.matching {
+                PathMatch::Segments => rest.is_empty() || rest.starts_with('/'),
+                PathMatch::Text => true,
+                PathMatch::Exact => false,
+            };
+            other_priority > priority
+                && route.path.strip_prefix(&other.path).is_some_and(covers)
+                && other.place() != route.place()
+        })
+    }
 }
 
 /// Whether an entry point is one for HTTPS. `proxy` has the flags of the project's Traefik.
@@ -100,6 +122,7 @@ pub(super) struct Project<'a> {
     pub(super) labels: &'a Labels,
     /// The flags of its Traefik, without dashes and in lower case.
     pub(super) proxy: &'a Labels,
+    pub(super) budget: &'a Budget,
 }
 
 impl Project<'_> {
@@ -138,8 +161,8 @@ impl Project<'_> {
         if !get("tls.options").is_empty() {
             return Err(RouteError::TlsOptions);
         }
-        let indexed =
-            own.iter().filter(|(key, _)| key.starts_with(&format!("{prefix}.middlewares[")));
+        let indexed = format!("{prefix}.middlewares[");
+        let indexed = with_prefix(own, &indexed);
         let middlewares =
             indexed.flat_map(|(_, names)| list(names)).chain(list(get("middlewares")));
         let entry_points = list(&get("entrypoints").to_ascii_lowercase());
@@ -147,7 +170,7 @@ impl Project<'_> {
         for name in &entry_points {
             is_https |= is_secure(name, self.proxy)?;
         }
-        let backend = backend(own, get("service"), port)?;
+        let backend = backend(own, get("service"), port, self.budget)?;
         let router = Router {
             rule: get("rule"),
             priority: get("priority").parse().unwrap_or(0),
@@ -155,8 +178,10 @@ impl Project<'_> {
             port: backend.port,
             is_https,
         };
-        let mut routes = router.routes(&|name| self.middleware(name))?;
+        let mut routes = router.routes(&|name| self.middleware(name), self.budget)?;
         let trusted = self.trusted_proxies(&entry_points);
+        let copies = backend.steps() + steps(with_prefix(self.proxy, "entrypoints."));
+        self.budget.spend_on_route((1 + routes.len()) * copies)?;
         for (_, route) in &mut routes {
             route.options.0.extend(backend.options.0.clone());
             if !trusted.is_empty() {
@@ -178,7 +203,7 @@ impl Project<'_> {
 
     /// A router without entry points is on all of them.
     fn trusted_proxies(&self, entry_points: &[String]) -> Vec<String> {
-        let ranges = self.proxy.iter().filter_map(|(key, value)| {
+        let ranges = with_prefix(self.proxy, "entrypoints.").filter_map(|(key, value)| {
             let name =
                 key.strip_prefix("entrypoints.")?.strip_suffix(".forwardedheaders.trustedips")?;
             (entry_points.is_empty() || entry_points.iter().any(|own| own == name))
@@ -188,18 +213,24 @@ impl Project<'_> {
     }
 }
 
-/// Joins the routes of one service, without those that `all` routers of the project hide.
+/// Joins the routes of one service, without those that guarded routers of the project hide.
 pub(super) fn effective(
     own: Vec<(i64, Route)>,
-    all: &[(i64, Route)],
+    guards: &Guards,
+    budget: &Budget,
 ) -> Result<Vec<Route>, RouteError> {
     let mut routes = Vec::new();
-    let mut visible = own.into_iter().filter(|route| !is_shadowed(route, all));
+    let mut visible = own.into_iter().filter(|route| !guards.shadow(route, budget));
     visible.try_for_each(|(_, route)| merge(&mut routes, route)).map(|()| routes)
 }
 
 /// The port and options of a router's service, as a route without a host.
-fn backend(labels: &Labels, service: &str, port: u16) -> Result<Route, RouteError> {
+fn backend(
+    labels: &Labels,
+    service: &str,
+    port: u16,
+    budget: &Budget,
+) -> Result<Route, RouteError> {
     let service =
         service.trim_end_matches("@docker").trim_end_matches("@swarm").to_ascii_lowercase();
     if service.contains('@') {
@@ -208,7 +239,8 @@ fn backend(labels: &Labels, service: &str, port: u16) -> Result<Route, RouteErro
     let prefix =
         format!("traefik.http.services.{service}{}", if service.is_empty() { "" } else { "." });
     let mut backend = Route { port, ..Route::default() };
-    for (key, value) in labels.iter().filter(|(key, _)| key.starts_with(&prefix)) {
+    budget.spend_on_route(steps(with_prefix(labels, &prefix)))?;
+    for (key, value) in with_prefix(labels, &prefix) {
         match (key.split_once(".loadbalancer.").map_or("", |(_, option)| option), value.trim()) {
             ("server.port", text) => {
                 backend.port =

@@ -58,7 +58,7 @@ fn a_tag_decides_the_type_of_a_scalar() {
 fn aliases_cannot_nest_beyond_the_limit_or_copy_long_keys() {
     let levels = (1..100).map(|n| format!("x-{n}: &a{n} [*a{}]\n", n - 1));
     let deep = format!("x-0: &a0 x\n{}", levels.collect::<String>());
-    let keys = format!("x-0: &a {{ ? {} }}\nx-1: [{}]", "k".repeat(1 << 20), "*a, ".repeat(999));
+    let keys = format!("x-0: &a {{ ? {} }}\nx-1: [{}]", "k".repeat(1024), "*a, ".repeat(40_000));
     for (text, message) in [(deep, "nested more than 64"), (keys, "aliases expand")] {
         let error = in_flock(&text, &Flock::default(), &[]).unwrap_err();
         assert!(error.message.contains(message), "{error}");

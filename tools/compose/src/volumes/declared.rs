@@ -37,9 +37,10 @@ fn project_volumes(name: &str) -> impl Iterator<Item = Owner> {
 
 /// Whether a volume is that of a key without `name:` in this project.
 fn is_private(project: &Project, owner: &Owner) -> bool {
-    let mut keys = project.section("volumes").iter().map(|(key, _)| key.name.as_str());
+    let keys = project.section("volumes").iter().map(|(key, _)| key.name.as_str());
+    let names = || keys.filter(|key| global_name(project, key).is_none()).map(encode).collect();
     owner.namespace == project.name
-        && keys.any(|key| encode(key) == owner.app && global_name(project, key).is_none())
+        && project.private_volumes.get_or_init(names).contains(&owner.app)
 }
 
 /// The volume that a key refers to if no other project has it.
@@ -82,7 +83,8 @@ fn candidates(project: &Project, flock: &Flock, name: &str) -> Vec<Owner> {
 /// Swarm gives each replica its own volume by `{{.Task.Slot}}` in the name.
 fn note_template(project: &Project, key: &str, exists: bool, at: &At, notes: &mut Notes) {
     let has_replicas = project.services().iter().any(|(_, service)| {
-        service.text_at("deploy.replicas").is_some_and(|count| count != "1" && count != "0")
+        project.budget.spend(1 + service.items_at("volumes").len())
+            && service.text_at("deploy.replicas").is_some_and(|count| count != "1" && count != "0")
             && service
                 .items_at("volumes")
                 .iter()

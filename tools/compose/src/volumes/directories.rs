@@ -13,7 +13,7 @@ use super::entry_names::EntryNames;
 use super::{Mounts, Source, uses};
 use crate::depends::Parts;
 use crate::load::Project;
-use crate::mounts::{From, Mount, note_host_path};
+use crate::mounts::{From, Mount, note_host_path, overlaps, within};
 use crate::note::{Notes, Weight};
 use crate::volume_name::{decode, encode};
 use crate::{Flock, Request};
@@ -139,7 +139,7 @@ impl<'a> Directories<'a> {
         notes: &mut Notes,
     ) {
         let writable = mounts.values().flatten().filter(|mount| !mount.read_only);
-        let mut filled: Vec<PathBuf> = writable.filter_map(directory).collect();
+        let mut filled: BTreeSet<PathBuf> = writable.filter_map(directory).collect();
         filled.extend(self.flock.named.iter().filter_map(|volume| self.path_of(volume)));
         let deployed = self.flock.host_paths(&self.project.name);
         for mount in mounts.values_mut().flatten() {
@@ -147,8 +147,7 @@ impl<'a> Directories<'a> {
             let Some(path) = directory(mount).filter(is_absolute) else { continue };
             let has_files =
                 self.is_in_volume(&path) || names.has_data(&Source::Directory(path.clone()));
-            let is_filled =
-                filled.iter().any(|dir| dir.starts_with(&path) || path.starts_with(dir));
+            let is_filled = overlaps(&filled, &path);
             if !has_files && (!is_filled || deployed.iter().any(|dir| path.starts_with(dir))) {
                 note_host_path(&mount.at, &path, notes);
                 mount.from = From::Host(path);
@@ -219,7 +218,10 @@ impl<'a> Directories<'a> {
             _ => return Vec::new(),
         };
         let mut inner = Vec::new();
-        for (root, rest) in roots.iter().filter_map(|root| Some((root, below(root, parent)?))) {
+        for (root, rest) in within(roots, parent).filter_map(|it| Some((it, below(it, parent)?))) {
+            if !self.project.budget.spend(30 + all.len() + (rest.len() + outer.target.len()) / 8) {
+                break;
+            }
             let target = Path::new(&outer.target).join(rest);
             let hides = |other: &Mount| {
                 target.starts_with(&other.target)

@@ -1,13 +1,13 @@
 //! `volumes_from`: a service gets the mounts of others.
 
-use compact::BTreeSet;
+use compact::{BTreeMap, BTreeSet};
 
 use super::Mounts;
 use crate::Error;
 use crate::load::Project;
 use crate::mounts::{From, Mount};
 use crate::note::{Notes, Weight};
-use crate::yaml::Node;
+use crate::yaml::{Key, Node};
 
 const KEY: &str = "volumes_from";
 
@@ -17,12 +17,20 @@ pub(super) fn volumes_from(
     mounts: &mut Mounts,
     notes: &mut Notes,
 ) -> Result<(), Error> {
-    let mut walk = Walk { project, mounts, notes, begun: BTreeSet::new(), done: BTreeSet::new() };
+    let mut walk = Walk {
+        project,
+        containers: project.containers(),
+        mounts,
+        notes,
+        begun: BTreeSet::new(),
+        done: BTreeSet::new(),
+    };
     project.services().iter().try_for_each(|(key, service)| walk.visit(&key.name, service))
 }
 
 struct Walk<'a> {
     project: &'a Project,
+    containers: BTreeMap<String, &'a (Key, Node)>,
     mounts: &'a mut Mounts,
     notes: &'a mut Notes,
     begun: BTreeSet<&'a str>,
@@ -47,6 +55,11 @@ impl<'a> Walk<'a> {
             };
             let Some((other, node)) = self.find(name, other, item)? else { continue };
             self.visit(other, node)?;
+            let [lent, own] = [other, name].map(|it| self.mounts[it].len());
+            let bytes =
+                self.mounts[other].iter().map(|it| 1000 + it.target.len() * (2 + it.files.len()));
+            self.project.budget.spend_bytes(bytes.sum::<usize>() + lent * own);
+            self.project.budget.check(&item.at)?;
             let mut theirs = self.mounts[other].clone();
             theirs.retain(|mount| !matches!(mount.from, From::Tmpfs { .. }));
             if theirs.is_empty() {
@@ -78,10 +91,10 @@ impl<'a> Walk<'a> {
         item: &Node,
     ) -> Result<Option<(&'a str, &'a Node)>, Error> {
         let container = other.strip_prefix("container:");
-        let found = self.project.services().iter().find(|(key, node)| match container {
-            Some(name) => node.text_at("container_name").as_deref() == Some(name),
-            None => key.name == other,
-        });
+        let found = match container {
+            Some(name) => self.containers.get(name).copied(),
+            None => self.project.service(other),
+        };
         if found.is_none() && container.is_none() {
             let error = Error::at(&item.at, format!("`{KEY}: {other}`: there is no such service"));
             return Err(error.help("check the name, and enable the service's profile"));

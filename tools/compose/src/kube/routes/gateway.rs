@@ -9,16 +9,15 @@ fn unsupported(field: impl Into<String>) -> RouteError {
     RouteError::Field { field: field.into() }
 }
 
+/// Guards are objects of their own, which name a route or its Gateway.
+pub(super) fn is_policy(object: &Object<'_>) -> bool {
+    let keys = ["targetRef", "targetRefs", "targetSelectors"];
+    object.kind.ends_with("Policy") && keys.iter().any(|key| object.spec().get(key).is_some())
+}
+
 pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, RouteError> {
     let spec = scope.object.spec();
-    // Guards are objects of their own, which name a route or its Gateway.
-    let is_policy = |it: &&Object<'_>| {
-        ["targetRef", "targetRefs", "targetSelectors"]
-            .iter()
-            .any(|key| it.spec().get(key).is_some())
-            && it.kind.ends_with("Policy")
-    };
-    if let Some(policy) = scope.objects.iter().find(is_policy) {
+    if let Some(policy) = scope.policy {
         return Err(RouteError::Policy { kind: policy.kind.clone(), name: policy.name.clone() });
     }
     let (hosts, mut routes) = (spec.strings_at("hostnames"), Vec::new());
@@ -30,12 +29,19 @@ pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, R
         let backends = rule.items_at("backendRefs");
         let backend = (!backends.is_empty()).then(|| scope.only_backend(backends)).transpose()?;
         let mut paths = rule.items_at("matches").iter().map(path).collect::<Result<Vec<_>, _>>()?;
+        let filters: usize = [rule]
+            .into_iter()
+            .chain(backends)
+            .flat_map(|it| it.get("filters"))
+            .map(crate::yaml::size)
+            .sum();
         paths.extend(paths.is_empty().then(Default::default));
         for (host, (path, matching)) in
             hosts.iter().flat_map(|host| paths.iter().map(move |it| (host, it)))
         {
             let route = Route::new(host, backend.map_or(80, |(_, port, _)| port), true);
             let mut route = Route { tls: tls.clone(), ..route.at(path, *matching) };
+            scope.index.budget.spend_on_route(route.steps() + 8 * filters)?;
             let mut is_served = true;
             for one in rule
                 .items_at("filters")
@@ -67,7 +73,7 @@ fn tls(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<String, RouteError> {
         let (name, section) = (text(parent, &["name"]), parent.text_at("sectionName"));
         let namespace =
             parent.text_at("namespace").unwrap_or_else(|| scope.object.namespace.clone());
-        let gateway = scope.find("Gateway", &namespace, &name);
+        let gateway = scope.index.find("Gateway", &namespace, &name);
         let class = gateway.map(|it| text(it.spec(), &["gatewayClassName"])).unwrap_or_default();
         let is_private =
             |it: &String| ["intern", "private", "local"].iter().any(|word| it.contains(word));
@@ -78,6 +84,7 @@ fn tls(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<String, RouteError> {
             return Err(RouteError::Class { class: name });
         }
         let listeners = gateway.map_or(&[][..], |it| it.spec().items_at("listeners"));
+        scope.index.budget.spend_on_route(4 * listeners.len())?;
         for listener in
             listeners.iter().filter(|it| section.is_none() || it.text_at("name") == section)
         {
@@ -158,6 +165,7 @@ fn filter(
             return routes::traefik::apply(
                 &[name],
                 &|name| traefik::middleware(cx, scope, name),
+                &scope.index.budget,
                 route,
             );
         }

@@ -1,5 +1,7 @@
 //! Ingress objects, of `v1` and `v1beta1`.
 
+use compact::BTreeMap;
+
 use super::{Routes, Scope, check_class, nginx, text, traefik};
 use crate::kube::{Cx, texts};
 use crate::routes::{self, PathMatch, Route, RouteError, list};
@@ -42,7 +44,7 @@ pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, R
     for name in list(&take("entrypoints")) {
         is_https |= routes::traefik::is_secure(&name, &Default::default())?;
     }
-    let mut routes = Vec::new();
+    let (mut routes, secrets) = (Vec::new(), tls_secrets(spec));
     for rule in spec.items_at("rules") {
         let host = rule.get("host").and_then(Node::scalar).ok_or(RouteError::NoHost)?;
         for path in rule.items_at("http.paths") {
@@ -57,13 +59,15 @@ pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, R
                 _ => PathMatch::Text,
             };
             let mut route = Route::new(&host, port, is_https).at(&text(path, &["path"]), matching);
-            if let Some(secret) = tls_secret(spec, &host) {
+            scope.index.budget.spend_on_route(route.steps() + routes::steps(&annotations))?;
+            if let Some(secret) = tls_secret(spec, &secrets, &host) {
                 route.tls = scope.tls(cx, secret);
             }
             nginx::apply(cx, scope, annotations.clone(), &mut route)?;
             if routes::traefik::apply(
                 &middlewares,
                 &|name| traefik::middleware(cx, scope, name),
+                &scope.index.budget,
                 &mut route,
             )? {
                 routes.push((Some(app), route));
@@ -73,12 +77,25 @@ pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, R
     Ok(routes)
 }
 
-/// The Secret's name, if the host is to have TLS.
-fn tls_secret(spec: &Node, host: &str) -> Option<String> {
-    let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
-    let covers = |entry: &&Node| {
+/// By host name, the position of its first entry in `tls`. `None` stands for all hosts.
+fn tls_secrets(spec: &Node) -> BTreeMap<Option<String>, usize> {
+    let mut positions = BTreeMap::new();
+    for (at, entry) in spec.items_at("tls").iter().enumerate().rev() {
         let hosts = entry.strings_at("hosts");
-        hosts.is_empty() || hosts.iter().any(|name| name == host || Some(name) == wildcard.as_ref())
-    };
-    spec.items_at("tls").iter().find(covers).map(|entry| text(entry, &["secretName"]))
+        positions.extend(hosts.is_empty().then_some((None, at)));
+        positions.extend(hosts.into_iter().map(|host| (Some(host), at)));
+    }
+    positions
+}
+
+/// The Secret's name, if the host is to have TLS.
+fn tls_secret(
+    spec: &Node,
+    positions: &BTreeMap<Option<String>, usize>,
+    host: &str,
+) -> Option<String> {
+    let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
+    let at =
+        [Some(host.to_owned()), wildcard, None].iter().filter_map(|it| positions.get(it)).min()?;
+    Some(text(spec.items_at("tls").get(*at)?, &["secretName"]))
 }

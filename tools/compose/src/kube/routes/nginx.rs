@@ -140,10 +140,7 @@ impl Annotations {
             let bytes = bytes.ok_or_else(|| RouteError::Secret { name: name.clone() })?;
             let (namespace, source) = (home.to_owned(), crate::Source::Inline);
             let value = crate::ValueObject { is_secret: false, namespace, name, bytes, source };
-            route.set_once(
-                "client_ca",
-                format!("config:{}", crate::values::add(&mut cx.values, value)),
-            )?;
+            route.set_once("client_ca", format!("config:{}", cx.values.add(value)))?;
         }
         Ok(())
     }

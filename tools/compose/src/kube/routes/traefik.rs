@@ -1,19 +1,18 @@
 //! Traefik's IngressRoute and Middleware objects.
 
 use super::{Routes, Scope, check_class, text};
+use crate::clip::clipped;
 use crate::kube::{Cx, texts};
-use crate::routes::traefik::{Router, STICKY_COOKIE, is_secure, is_shadowed};
+use crate::routes::traefik::{Guards, Router, STICKY_COOKIE, is_secure};
 use crate::routes::{Labels, RouteError};
-use crate::yaml::{Node, Value};
+use crate::yaml::{KEY_BYTES_MAX, Node, Value};
 
 pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, RouteError> {
     let (spec, home) = (scope.object.spec(), &scope.object.namespace);
     let annotations = texts(scope.object.node.at_path("metadata.annotations"));
     check_class(annotations.get("kubernetes.io/ingress.class").map_or("", String::as_str))?;
     // The one named `default` applies without being named.
-    if spec.at_path("tls.options").is_some()
-        || scope.objects.iter().any(|it| it.kind == "TLSOption")
-    {
+    if spec.at_path("tls.options").is_some() || !scope.index.of_kind("TLSOption").is_empty() {
         return Err(RouteError::TlsOptions);
     }
     let mut is_https = spec.get("tls").is_some();
@@ -38,7 +37,9 @@ pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, R
         let is_port_443 =
             text(backend, &["port"]) == "443" || text(backend, &["port"]).starts_with("https");
         let scheme = backend.text_at("scheme").or(is_port_443.then(|| "https".into()));
-        for (priority, mut route) in router.routes(&|name| middleware(cx, scope, name))? {
+        for (priority, mut route) in
+            router.routes(&|name| middleware(cx, scope, name), &scope.index.budget)?
+        {
             route.tls = tls.clone().unwrap_or(route.tls);
             if let Some(scheme) = scheme.clone().filter(|scheme| scheme != "http") {
                 route.options.set("scheme", scheme);
@@ -51,7 +52,9 @@ pub(super) fn routes(cx: &mut Cx<'_>, scope: &Scope<'_, '_>) -> Result<Routes, R
             apps.push(app);
         }
     }
-    let visible = ranked.iter().zip(apps).filter(|(route, _)| !is_shadowed(route, &ranked));
+    let guards = Guards::new(ranked.iter());
+    let visible =
+        ranked.iter().zip(apps).filter(|(route, _)| !guards.shadow(route, &scope.index.budget));
     Ok(visible.map(|((_, route), app)| (Some(app), route.clone())).collect())
 }
 
@@ -68,12 +71,14 @@ pub(super) fn reference(entry: &Node, home: &str) -> String {
 
 /// The settings of a Middleware, with the keys that its labels would have.
 pub(super) fn middleware(cx: &Cx<'_>, scope: &Scope<'_, '_>, name: &str) -> Labels {
-    let mut all = scope.objects.iter().filter(|object| object.kind == "Middleware");
     let mut settings = Labels::new();
-    let Some(object) = all.find(|it| format!("{}-{}@kubernetescrd", it.namespace, it.name) == name)
-    else {
+    let Some(object) = scope.middlewares.get(name) else {
         return settings;
     };
+    // Each setting repeats the keys above it.
+    if !scope.index.budget.spend(32 * crate::yaml::size(object.spec())) {
+        return settings;
+    }
     for (kind, node) in object.spec().entries() {
         flatten(kind.name.to_ascii_lowercase(), node, &object.namespace, &mut settings);
     }
@@ -91,8 +96,9 @@ pub(super) fn middleware(cx: &Cx<'_>, scope: &Scope<'_, '_>, name: &str) -> Labe
 fn flatten(key: String, node: &Node, home: &str, settings: &mut Labels) {
     match &node.value {
         Value::Map(entries) if !entries.is_empty() => {
-            for (name, node) in entries {
-                flatten(format!("{key}.{}", name.name.to_ascii_lowercase()), node, home, settings);
+            for (name, node) in entries.iter() {
+                let key = format!("{key}.{}", name.name.to_ascii_lowercase());
+                flatten(clipped(&key, KEY_BYTES_MAX).into_owned(), node, home, settings);
             }
         }
         Value::List(items) => {

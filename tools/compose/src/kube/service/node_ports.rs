@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use crate::Flock;
+use crate::kube::index::Index;
 use crate::kube::{Cx, Object};
 use crate::note::Weight;
 use crate::ports::free::{FreePorts, Target};
@@ -16,9 +17,9 @@ fn requested(item: &Node) -> Option<u16> {
 }
 
 /// The ports that neither the flock nor a NodePort Service of the input has.
-pub(super) fn unused<'a>(flock: &'a Flock, objects: &[Object<'_>]) -> FreePorts<'a> {
-    let mut free = FreePorts::new(flock);
-    let specs = objects.iter().filter(|it| it.kind == "Service").map(Object::spec);
+pub(super) fn unused<'a>(flock: &'a Flock, index: &'a Index<'_>) -> FreePorts<'a> {
+    let mut free = FreePorts::new(flock, &index.budget);
+    let specs = index.of_kind("Service").iter().map(|it| it.spec());
     for spec in specs.filter(|spec| spec.text_at("type").as_deref() == Some("NodePort")) {
         let ports = spec.items_at("ports").iter().filter_map(requested);
         free.taken.extend(ports.flat_map(|port| [(port, true), (port, false)]));
