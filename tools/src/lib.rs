@@ -46,3 +46,5 @@ mod redact;
 mod sys;
 pub mod terminal;
 pub mod text;
+
+pub use sys::Allocator;

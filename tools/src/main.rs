@@ -2,10 +2,16 @@
 
 use std::process::ExitCode;
 
+#[global_allocator]
+static ALLOCATOR: tools::Allocator = tools::Allocator;
+
 fn main() -> ExitCode {
     client::sys::forbid_backtraces();
     client::version::set_commit(commit::short!());
     let args = Vec::from_iter(std::env::args_os());
+    if args.first().is_some_and(|name| name == tools::cmd::UPLOAD_PROGRAM) {
+        return tools::cmd::run_upload();
+    }
     tools::cmd::complete_if_asked();
     let cli = tools::cli::backup_to_existing_directory(&args, ".".as_ref())
         .map_or_else(tools::cmd::parse, Ok);

@@ -22,6 +22,17 @@ pub fn hanging(text: &str, columns: usize) -> String {
     text.trim_end().replace('\n', &format!("\n{:columns$}", ""))
 }
 
+/// Leaves out the middle of a text that has more than `bytes_max` bytes.
+#[must_use]
+pub fn shortened(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text.to_owned();
+    }
+    let half = bytes_max.saturating_sub("…".len()) / 2;
+    let (end, start) = (text.floor_char_boundary(half), text.ceil_char_boundary(text.len() - half));
+    format!("{}…{}", &text[..end], &text[start..])
+}
+
 /// Formats a generation; `-` if it is unknown.
 #[must_use]
 pub fn generation(generation: u64) -> String {
@@ -96,6 +107,13 @@ pub fn time(at_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_text_keeps_both_ends() {
+        assert_eq!(shortened("abcdefghij", 10), "abcdefghij");
+        assert_eq!(shortened("abcdefghij", 9), "abc…hij");
+        assert_eq!(shortened("ééééé", 9), "é…é");
+    }
 
     #[test]
     fn times_and_sizes() {

@@ -39,6 +39,7 @@ pub use self::completion::complete_if_asked;
 use self::data::restore;
 use self::deploy::convert;
 use self::flock::init;
+pub use self::serve::run_upload;
 use crate::cli::{
     AppAction, Cli, Command, FlockAction, GitSync, Global, KeyAction, NamespaceAction, NodeAction,
     SyncAction,
@@ -46,6 +47,7 @@ use crate::cli::{
 use crate::ops::context::{Context, Target};
 use crate::ops::flocks;
 use crate::ops::list::AppList;
+pub use crate::ops::serve::UPLOAD_PROGRAM;
 use crate::output::Stderr;
 
 /// Parses the command line of this process.

@@ -17,10 +17,13 @@ use super::dev_flocks;
 use super::failure::{Code, failure, missing};
 use super::report::Reporter;
 
+mod description;
 mod failover;
 mod rights;
 mod second_copy;
 mod signed;
+
+pub(crate) use self::description::Description;
 
 /// The API socket of the local agent.
 pub(crate) const LOCAL_SOCKET: &str = "/run/quelea/api.sock";

@@ -108,6 +108,7 @@ async fn apply(
 
 /// The first writes of a change that has passed all checks. They affect no pod.
 async fn store_sources(context: &Context, change: &Change) -> Result<()> {
+    context.reporter().before_writes();
     for upload in &change.uploads {
         upload.send(context).await.context("nothing was submitted")?;
     }

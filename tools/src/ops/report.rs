@@ -18,6 +18,9 @@ pub trait Reporter: Send + Sync {
     /// Reports a minor step, which only a terminal shows.
     fn detail(&self, _text: &str) {}
 
+    /// A deployment has passed its checks, and is about to change the flock.
+    fn before_writes(&self) {}
+
     /// Announces an upload. The returned function gets the size of each chunk, and 0 at the end.
     fn upload(&self, _total_bytes: u64) -> Box<dyn FnMut(u64) + Send + Sync> {
         Box::new(|_| {})

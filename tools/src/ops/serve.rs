@@ -27,6 +27,7 @@ use axum::{Router, middleware};
 use client::routes;
 use tokio::net::TcpListener;
 
+pub use self::api::{UPLOAD_PROGRAM, run_upload};
 pub use self::auth::Links;
 use self::auth::{Access, LinkTokens};
 use self::connection::Connection;

@@ -6,9 +6,12 @@ mod lists;
 mod openapi;
 mod output;
 mod plan;
+mod process;
 mod requests;
 mod route;
 mod status;
+mod task;
+mod transcript;
 mod upload;
 mod values;
 
@@ -18,8 +21,10 @@ use axum::Router;
 use axum::http::{Method, header};
 use axum::routing::get;
 
-use self::route::Permission::{Deploy, Logs, Nothing, Read, Secret};
+pub use self::process::PROGRAM_NAME as UPLOAD_PROGRAM;
+use self::route::Permission::{Deploy, Logs, Nothing, Plan, Read, Secret};
 use self::route::Route;
+pub use self::task::run as run_upload;
 use super::Server;
 
 pub(super) const PREFIX: &str = "/api/v1";
@@ -44,7 +49,7 @@ routes! {
         "Show a project's state, or wait until it has settled";
     DELETE "/projects/{project}", Deploy, delete_project = changes::delete_project,
         "Delete a project's apps; volumes are kept";
-    POST "/projects/{project}/plan", Deploy, plan = plan::plan,
+    POST "/projects/{project}/plan", Plan, plan = plan::plan,
         "Preview a deployment, with its hazards";
     POST "/projects/{project}/deploy", Deploy, deploy = changes::deploy,
         "Deploy Compose files, Kubernetes objects or specs";

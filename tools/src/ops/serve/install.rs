@@ -22,13 +22,16 @@ use crate::ops::app::wait::{WaitOptions, wait};
 use crate::ops::context::Context;
 use crate::ops::specs::{self, Input, Source};
 use crate::ops::system_app::{self, NAMESPACE};
-use crate::ops::{deploy, values};
+use crate::ops::{deploy, list, values};
 
 pub const UNIT: &str = "quelea-serve.service";
 const UNIT_DIR: &str = "/etc/systemd/system";
 const PACKED_FILE: &str = "/etc/quelea-serve.json";
 /// The unit has failed if it has not stayed up for this long.
 const START_TIME: Duration = Duration::from_secs(2);
+
+/// Above the sum of the service's own limits on bodies, uploads' processes and their files.
+const MEMORY_MIB_MAX: u64 = 1024;
 
 const APP: &str = "serve";
 const PROGRAM_IMAGE: &str = "quelea-serve";
@@ -69,6 +72,8 @@ ProtectHome=yes
 InaccessiblePaths=-/etc/quelea -/run/quelea -/var/lib/quelea
 AmbientCapabilities=CAP_NET_BIND_SERVICE
 CapabilityBoundingSet=CAP_NET_BIND_SERVICE
+MemoryMax={MEMORY_MIB_MAX}M
+OOMPolicy=continue
 Restart=always
 RestartSec=3
 
@@ -123,7 +128,22 @@ pub async fn as_unit(context: &Context, mut setup: Setup) -> Result<()> {
     Ok(())
 }
 
-fn document(host: &str, replicas: usize) -> String {
+/// An app's limit is also reserved for it, so it takes at most half of a small node.
+async fn memory_mib(context: &Context, nodes: &[&str]) -> Result<u64> {
+    let all = list::nodes(context).await?.nodes;
+    let chosen = all.iter().filter(|it| nodes.contains(&it.name.as_str()) && it.memory_bytes > 0);
+    let half = chosen.map(|it| (it.memory_bytes >> 21, &it.name)).min();
+    let Some((mib, node)) = half.filter(|(mib, _)| *mib < MEMORY_MIB_MAX) else {
+        return Ok(MEMORY_MIB_MAX);
+    };
+    context.note(format!(
+        "the service gets {mib} MiB, half of the memory of {node}, so large uploads can restart \
+         it; choose larger nodes to give it {MEMORY_MIB_MAX} MiB"
+    ));
+    Ok(mib)
+}
+
+fn document(host: &str, replicas: usize, memory_mib: u64) -> String {
     let (host, secret) = (Value::from(host), system_app::secret(APP, "setup"));
     format!(
         r#"{HEADER}
@@ -139,6 +159,7 @@ host_access = ["api"]
 user = "0:0"
 init = true
 cpu = 0.05
+memory = "{memory_mib}Mi"
 read_only = true
 ready = {{ http = ":{PORT}/sign-in" }}
 tmpfs = [{{ path = "/tmp", size = "128Mi" }}]
@@ -186,14 +207,15 @@ pub async fn as_app(
     check_roles(context, &setup).await?;
     let circle = values::circle(on);
     let ring = context.trust().await?;
-    let nodes =
-        ring.nodes().into_iter().filter(|(name, key)| circle.admits(name, &key.labels)).count();
-    ensure!(nodes > 0, "--on selects no node; see `quelea node ls`");
+    let all = ring.nodes();
+    let chosen = all.iter().filter(|(name, key)| circle.admits(name, &key.labels));
+    let nodes = Vec::from_iter(chosen.map(|(name, _)| &**name));
+    ensure!(!nodes.is_empty(), "--on selects no node; see `quelea node ls`");
     if setup.settings.certificate.is_some() {
         context.note("the ingress provides the certificate, so `certificate` is not used");
     }
 
-    let document = document(url.host(), nodes.min(2));
+    let document = document(url.host(), nodes.len().min(2), memory_mib(context, &nodes).await?);
     let spec = specs::parse(&document, "the service's app", context.reporter())?;
     system_app::grant_api(context).await?;
     system_app::push_program_with(context, program, PROGRAM_IMAGE, copy_system_files).await?;

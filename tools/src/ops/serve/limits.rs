@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use compact::BTreeMap;
-use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::problem::{Problem, Reason};
@@ -15,29 +15,67 @@ const INTERVAL: Duration = Duration::from_millis(50);
 /// Requests that run at once, with those that wait or follow logs: in all, and of one client.
 const RUNNING_MAX: usize = 256;
 const CLIENT_RUNNING_MAX: usize = 100;
-/// Changes that are read and planned at once. Further ones wait for [`QUEUE_TIMEOUT`].
+/// Changes that are submitted at once, and uploads that are converted within the small limits.
 const CHANGES_MAX: usize = 8;
+/// One client's changes and plans that have begun, each in another project.
+const CLIENT_CHANGES_MAX: usize = CHANGES_MAX / 2;
+/// All bodies in memory, in whole units, so that a small one never waits.
+const BODY_UNIT_BYTES: usize = 128 << 10;
+const BODY_UNITS_MAX: usize = (64 << 20) / BODY_UNIT_BYTES;
+/// The longest wait in each queue.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Clients that have sent a request within the last seconds. Further ones are refused.
 const CLIENTS_MAX: usize = 10_000;
 
+#[derive(Default)]
 pub(super) struct Limits {
     /// By client, the time at which it has its whole burst again.
     rested: Mutex<BTreeMap<String, Instant>>,
     running: Mutex<Vec<Weak<String>>>,
-    changes: Arc<Semaphore>,
-    projects: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    queues: Mutex<BTreeMap<Queue, Weak<Semaphore>>>,
 }
+
+/// Each is served in the order of arrival, and exists only while it is in use.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Queue {
+    Client(String),
+    ClientInProject(String, String),
+    Bodies,
+    SmallProcesses,
+    ClientLargeProcess(String),
+    LargeProcess,
+    Project(String),
+    Changes,
+}
+
+impl Queue {
+    fn capacity(&self) -> usize {
+        match self {
+            Self::Client(_) => CLIENT_CHANGES_MAX,
+            Self::Bodies => BODY_UNITS_MAX,
+            Self::SmallProcesses | Self::Changes => CHANGES_MAX,
+            _ => 1,
+        }
+    }
+
+    fn refusal(&self) -> Problem {
+        too_many(match self {
+            Self::Client(client)
+            | Self::ClientInProject(client, _)
+            | Self::ClientLargeProcess(client) => {
+                format!("earlier changes of {client} are still running; try later")
+            }
+            Self::Project(project) => format!("other changes of {project} are waiting; try later"),
+            _ => "the service is busy with other changes; try later".into(),
+        })
+    }
+}
+
+/// A place in a queue, which is free again when it is dropped.
+pub(super) type Permit = OwnedSemaphorePermit;
 
 /// Counts as a running request until it is dropped.
 pub(super) type Slot = Arc<String>;
-
-impl Default for Limits {
-    fn default() -> Self {
-        let (rested, running, projects) = Default::default();
-        Self { rested, running, changes: Arc::new(Semaphore::new(CHANGES_MAX)), projects }
-    }
-}
 
 fn too_many(message: String) -> Problem {
     Problem::new(Reason::TooManyRequests, message)
@@ -73,30 +111,74 @@ impl Limits {
         Ok(slot)
     }
 
-    /// Waits until the project's earlier changes are submitted.
-    pub(super) async fn turn(&self, project: &str) -> Result<OwnedMutexGuard<()>, Problem> {
-        let lock = {
-            let mut projects = self.projects.lock().unwrap_or_else(PoisonError::into_inner);
-            projects.retain(|_, lock| lock.strong_count() > 0);
-            let lock = projects.get(project).and_then(Weak::upgrade).unwrap_or_default();
-            projects.insert(project.to_owned(), Arc::downgrade(&lock));
-            lock
+    async fn wait(&self, queue: Queue, count: usize) -> Result<Permit, Problem> {
+        let semaphore = {
+            let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+            queues.retain(|_, semaphore| semaphore.strong_count() > 0);
+            let known = queues.get(&queue).and_then(Weak::upgrade);
+            let semaphore = known.unwrap_or_else(|| Semaphore::new(queue.capacity()).into());
+            queues.insert(queue.clone(), Arc::downgrade(&semaphore));
+            semaphore
         };
-        let busy = || too_many(format!("other changes of {project} are waiting; try later"));
-        timeout(QUEUE_TIMEOUT, lock.lock_owned()).await.map_err(|_| busy())
+        let count = u32::try_from(count).map_err(|_| queue.refusal())?;
+        let permit = timeout(QUEUE_TIMEOUT, semaphore.acquire_many_owned(count)).await;
+        permit.ok().and_then(Result::ok).ok_or_else(|| queue.refusal())
     }
 
-    /// Waits until there is room for one more body and plan.
-    pub(super) async fn room(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        let permit = timeout(QUEUE_TIMEOUT, self.changes.clone().acquire_owned()).await;
-        let busy = || too_many("the service is busy with other changes; try later".into());
-        permit.ok().and_then(Result::ok).ok_or_else(busy)
+    /// Waits for the client's own earlier changes. It comes before any other queue, so that one
+    /// client has at most one place in that of a project, and half of the service's.
+    pub(super) async fn share(&self, client: &str, project: &str) -> Result<[Permit; 2], Problem> {
+        let in_project = self.wait(Queue::ClientInProject(client.into(), project.into()), 1).await?;
+        Ok([in_project, self.wait(Queue::Client(client.into()), 1).await?])
+    }
+
+    /// Waits until there is memory for a body.
+    pub(super) async fn body(&self, bytes: usize) -> Result<Permit, Problem> {
+        self.wait(Queue::Bodies, bytes / BODY_UNIT_BYTES).await
+    }
+
+    pub(super) async fn small_process(&self) -> Result<Permit, Problem> {
+        self.wait(Queue::SmallProcesses, 1).await
+    }
+
+    /// Clients take turns.
+    pub(super) async fn large_process(&self, client: &str) -> Result<[Permit; 2], Problem> {
+        let own = self.wait(Queue::ClientLargeProcess(client.into()), 1).await?;
+        Ok([own, self.wait(Queue::LargeProcess, 1).await?])
+    }
+
+    /// Waits until the project's earlier changes are submitted, and there is room for one more.
+    pub(super) async fn turn(&self, project: &str) -> Result<[Permit; 2], Problem> {
+        let turn = self.wait(Queue::Project(project.into()), 1).await?;
+        Ok([turn, self.wait(Queue::Changes, 1).await?])
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn one_client_has_one_place_in_a_project_and_half_of_the_service() {
+        let limits = Limits::default();
+        let share = |client, project| limits.share(client, project).now_or_never();
+        let held = ["a", "a", "b", "c", "d", "e"].map(|project| share("ann", project));
+        assert_eq!(held.each_ref().map(Option::is_some), [true, false, true, true, true, false]);
+        assert!(share("bob", "a").is_some());
+        drop(held);
+        assert!(share("ann", "a").is_some());
+    }
+
+    #[tokio::test]
+    async fn a_small_body_passes_large_ones_that_wait() {
+        let limits = Limits::default();
+        let _full = limits.body(64 << 20).await.unwrap();
+        let mut large = Box::pin(limits.body(1 << 20));
+        assert!((&mut large).now_or_never().is_none());
+        assert!(limits.body(100 << 10).now_or_never().is_some());
+    }
 
     #[test]
     fn a_client_gets_its_burst_and_then_its_rate_whatever_others_send() {

@@ -4,14 +4,14 @@ use axum::Json;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::ops::failure::{self, Code};
 use crate::ops::release::OutdatedPlan;
 use crate::ops::release::revisions::RevisionChanged;
 
 /// Why a request has failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "ErrorCode")]
 pub(super) enum Reason {
@@ -44,7 +44,7 @@ impl Reason {
         (Self::Conflict, 409, "Another change or object is in the way."),
         (Self::ReleaseFailed, 409, "The change was submitted, and has failed."),
         (Self::RevisionChanged, 412, "The project is not at the revision of `If-Match`."),
-        (Self::TooLarge, 413, "The body is too large."),
+        (Self::TooLarge, 413, "The body is too large, or its files take too much memory or time."),
         (Self::Refused, 422, "The files are invalid, or the change is not possible."),
         (Self::TooManyRequests, 429, "A limit is reached; repeat after `Retry-After`."),
         (Self::Internal, 500, "The service has a bug."),
@@ -60,7 +60,7 @@ impl Reason {
 }
 
 /// An effect that needs your consent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Hazard {
     /// The word that accepts it in the parameter `force`.
     pub(super) name: String,
@@ -74,7 +74,7 @@ impl From<&failure::Hazard> for Hazard {
 }
 
 /// The body of every response with a status of 400 or more.
-#[derive(Clone, Debug, Serialize, JsonSchema, thiserror::Error)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema, thiserror::Error)]
 #[error("{message}")]
 #[schemars(rename = "Error")]
 pub(super) struct Problem {

@@ -11,7 +11,7 @@ use super::problem::{Problem, Reason};
 /// As a main thread's. Only the pages that are used take memory.
 const STACK_BYTES: usize = 8 << 20;
 
-fn exhausted(error: &std::io::Error) -> Problem {
+pub(super) fn exhausted(error: &std::io::Error) -> Problem {
     Problem::new(Reason::TooManyRequests, format!("the service is overloaded: {error}"))
 }
 

@@ -1,7 +1,7 @@
 //! One request, as its handler sees it on its worker.
 
 use std::cell::RefCell;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -10,17 +10,19 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use compact::BTreeMap;
 use imagefs::Digest;
-use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
+use super::process::{Job, Size};
+use super::task::Task;
+use super::transcript::Transcript;
+use super::upload::RawUpload;
 use crate::ops::context::Context;
-use crate::ops::report::Reporter;
 use crate::ops::serve::Server;
 use crate::ops::serve::auth::Caller;
+use crate::ops::serve::limits::Permit;
 use crate::ops::serve::problem::{Problem, bad_request};
 
 pub(super) const KEY_BYTES_MAX: usize = 128;
-/// Further notes of one request are left out.
-const NOTES_MAX: usize = 1000;
 /// Parts of a streamed body that wait for the client.
 const QUEUE_MAX: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,6 +40,8 @@ pub(super) struct Head {
     pub(super) key: Option<String>,
     /// Of the path and the body, if there is a key.
     pub(super) digest: String,
+    /// The limits that the body's files have needed so far.
+    pub(super) size: Size,
 }
 
 impl Head {
@@ -70,7 +74,7 @@ impl Head {
         }
         let project = names.get("project").cloned().unwrap_or_default();
         let (revision, digest) = (revision.transpose()?, String::new());
-        Ok(Self { uri, is_json, project, names, revision, key, digest })
+        Ok(Self { uri, is_json, project, names, revision, key, digest, size: Size::Small })
     }
 
     /// A repetition may wait for another time.
@@ -83,23 +87,13 @@ impl Head {
     }
 }
 
-/// A change's place in the queues. While it has one, it goes on whatever happens to its client.
+/// A request's places in the queues. It keeps them until it is submitted or answered.
 #[derive(Default)]
-pub(super) struct Turn {
-    pub(super) project: Option<OwnedMutexGuard<()>>,
-    pub(super) room: Option<OwnedSemaphorePermit>,
-}
-
-#[derive(Default)]
-struct Notes(Mutex<Vec<String>>);
-
-impl Reporter for Notes {
-    fn note(&self, text: &str) {
-        let mut notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if notes.len() < NOTES_MAX && notes.iter().all(|note| note != text) {
-            notes.push(text.to_owned());
-        }
-    }
+pub(super) struct Places {
+    /// Of its client, and of its body.
+    pub(super) share: Vec<Permit>,
+    /// While a change has its turn, it goes on whatever happens to its client.
+    pub(super) turn: Option<[Permit; 2]>,
 }
 
 /// Where the answer goes.
@@ -114,11 +108,9 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     pub(super) context: Context,
     pub(super) head: Head,
-    turn: RefCell<Turn>,
+    places: RefCell<Places>,
     reply: RefCell<Reply>,
-    notes: Arc<Notes>,
-    /// The directory of an upload, which messages leave out.
-    root: RefCell<String>,
+    transcript: Arc<Transcript>,
 }
 
 impl Call {
@@ -127,13 +119,13 @@ impl Call {
         caller: Caller,
         mut context: Context,
         head: Head,
-        turn: Turn,
+        places: Places,
         reply: oneshot::Sender<Response>,
     ) -> Self {
-        let notes = Arc::new(Notes::default());
-        context.reporter = notes.clone();
-        let (turn, reply) = (turn.into(), Reply::Whole(reply).into());
-        Self { server, caller, context, head, turn, reply, notes, root: RefCell::default() }
+        let transcript = Arc::new(Transcript::default());
+        context.reporter = transcript.clone();
+        let (places, reply) = (places.into(), Reply::Whole(reply).into());
+        Self { server, caller, context, head, places, reply, transcript }
     }
 
     pub(super) fn project(&self) -> &str {
@@ -150,29 +142,22 @@ impl Call {
         self.name(kind).map(|name| format!("{}/{name}", self.project()))
     }
 
-    /// Lets the next change begin.
-    pub(super) fn end_turn(&self) {
-        self.turn.take();
-    }
-
-    pub(super) fn hide(&self, root: &std::path::Path) {
-        self.root.replace(root.display().to_string());
-    }
-
-    /// A message as the client gets it.
-    pub(super) fn plain(&self, text: &str) -> String {
-        match self.root.borrow().as_str() {
-            "" => text.to_owned(),
-            root => text.replace(&format!("{root}/"), "").replace(root, "."),
-        }
+    /// Lets the next change begin, unless the result is kept.
+    pub(super) fn leave_queues(&self) -> Places {
+        self.places.take()
     }
 
     /// Takes the notes of the operations so far.
     pub(super) fn notes(&self) -> Vec<String> {
-        let mut notes = self.notes.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // That advice is for a terminal.
-        let notes = notes.drain(..).filter(|note| !note.contains("after Ctrl-C"));
-        notes.map(|note| self.plain(&note)).collect()
+        self.transcript.notes()
+    }
+
+    /// Carries out a task in an upload's process, and returns its result as JSON.
+    pub(super) async fn run(&self, task: &Task, upload: &RawUpload) -> Result<String> {
+        let (limits, client, project) = (&self.server.limits, self.caller.name(), self.project());
+        let (report, _) = Job { limits, client, project, upload }.run(task, self.head.size).await?;
+        report.notes.iter().for_each(|note| self.context.note(note));
+        Ok(report.result?)
     }
 
     /// Sends the head of a text, unless that is done, and returns the way to its body.
@@ -194,7 +179,7 @@ impl Call {
 
     /// Completes when the client has gone or has lost its token, but never during a change.
     pub(super) async fn interruption(&self) -> anyhow::Error {
-        while self.turn.borrow().room.is_some() {
+        while self.places.borrow().turn.is_some() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let is_open = || match &*self.reply.borrow() {
@@ -214,13 +199,7 @@ impl Call {
     }
 
     pub(super) async fn finish(self, result: Result<Response>) {
-        let result = result.map_err(|error| {
-            let mut problem = Problem::from(error);
-            problem.message = self.plain(&problem.message);
-            problem.hazards.iter_mut().for_each(|it| it.message = self.plain(&it.message));
-            problem.notes.extend(self.notes());
-            problem
-        });
+        let result = result.map_err(|error| self.transcript.problem(error));
         match (self.reply.into_inner(), result) {
             (Reply::Whole(reply), result) => drop(reply.send(result.into_response())),
             // The body breaks off, so that the client does not take it for complete.

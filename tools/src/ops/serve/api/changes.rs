@@ -15,23 +15,26 @@ use serde_json::Value;
 use super::call::Call;
 use super::requests;
 use super::route::{Answer, NoQuery};
-use super::status::{self, State, Status, Subject, Wait};
-use super::upload::{self, Upload};
+use super::status::{self, Generations, State, Status, Subject, Wait};
+use super::task::Task;
+use super::upload::{self, RawUpload};
 use crate::ops::app::outcome::Outcome;
 use crate::ops::app::wait::WaitOptions;
 use crate::ops::app::{stack, stop};
+use crate::ops::context::Context;
 use crate::ops::deploy::remove::{self, Selection};
 use crate::ops::deploy::together;
 use crate::ops::failure::{Code, missing};
 use crate::ops::project::{Project, lifecycle, scale};
 use crate::ops::release::revisions::check_expected;
 use crate::ops::serve::problem::{Problem, Reason};
+use crate::ops::specs::Input;
 
 /// The time that a change gives old pods to end, and other releases to take their steps.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The hazards that you accept: their names, separated by commas.
-#[derive(Default, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline, example = &"writers,routes")]
 pub(super) struct Force(String);
 
@@ -41,7 +44,7 @@ impl Force {
     }
 }
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DeployQuery {
     #[serde(default)]
@@ -59,7 +62,7 @@ pub(super) struct DeployQuery {
     pull: Pull,
 }
 
-#[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Pull {
     #[default]
@@ -144,37 +147,59 @@ async fn check_revision(call: &Call) -> Result<()> {
     check_expected(expected, status::current_revision(call).await?)
 }
 
-/// Submits a change once, and waits for it. `submit` returns the revision that it has made.
+/// The outcomes of an operation, and the revision that it has made.
+type Outcomes = (Vec<Outcome>, Option<u64>);
+
+/// What a change has given the flock to roll out.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Submitted {
+    revision: Option<u64>,
+    generations: Generations,
+}
+
+impl Submitted {
+    pub(super) fn of(context: &Context, result: Result<Outcomes>) -> Result<Self> {
+        let (outcomes, revision) = match result {
+            // The release has begun, and the flock goes on with it.
+            Err(error) if Code::of(&error) == Code::Undecided => {
+                context.note(format!("{error:#}"));
+                return Ok(Self::default());
+            }
+            result => result?,
+        };
+        if let Some(failed) = outcomes.iter().find(|it| !it.is_success()) {
+            let message = format!("{}: {}", failed.name(), failed.reason);
+            return Err(Problem::new(Reason::ReleaseFailed, message).into());
+        }
+        let generations = outcomes.into_iter().map(|it| (it.app, it.generation)).collect();
+        Ok(Self { revision, generations })
+    }
+}
+
 async fn change(
     call: &Call,
     wait: Wait,
-    submit: impl AsyncFnOnce() -> Result<(Vec<Outcome>, Option<u64>)>,
+    submit: impl AsyncFnOnce() -> Result<Outcomes>,
+) -> Result<Progress> {
+    submit_and_wait(call, wait, async || Submitted::of(&call.context, submit().await)).await
+}
+
+/// Submits a change once, and waits for it.
+async fn submit_and_wait(
+    call: &Call,
+    wait: Wait,
+    submit: impl AsyncFnOnce() -> Result<Submitted>,
 ) -> Result<Progress> {
     wait.check()?;
     let first = async {
         check_revision(call).await?;
         let after = status::last_release(call).await?;
         let app = call.name("app").map(str::to_owned);
-        let mut subject = Subject { after, app, ..Subject::default() };
-        match submit().await {
-            // The release has begun, and the flock goes on with it.
-            Err(error) if Code::of(&error) == Code::Undecided => {
-                call.context.note(format!("{error:#}"));
-            }
-            Err(error) => return Err(error),
-            Ok((outcomes, revision)) => {
-                if let Some(failed) = outcomes.iter().find(|it| !it.is_success()) {
-                    let message = format!("{}: {}", failed.name(), failed.reason);
-                    return Err(Problem::new(Reason::ReleaseFailed, message).into());
-                }
-                subject.revision = revision;
-                subject.generations.extend(outcomes.into_iter().map(|it| (it.app, it.generation)));
-            }
-        }
-        Ok(subject)
+        let Submitted { revision, generations } = submit().await?;
+        Ok(Subject { revision, app, after, generations })
     };
     let subject = requests::once(call, Box::pin(first)).await?;
-    call.end_turn();
+    call.leave_queues();
     let status = status::wait_for(call, &subject, wait).await?;
     if matches!(status.state, State::Progressing | State::Succeeded) {
         return Ok(Progress(status));
@@ -189,23 +214,36 @@ async fn project(call: &Call) -> Result<Project> {
     found.ok_or_else(|| missing(format!("no project {}", call.project())))
 }
 
-pub(super) async fn deploy(call: &Call, query: DeployQuery, upload: Upload) -> Result<Progress> {
+pub(super) async fn deploy(call: &Call, query: DeployQuery, upload: RawUpload) -> Result<Progress> {
+    let (wait, if_revision) = (query.wait, call.head.revision);
+    let task = Task::Deploy { context: call.context.description()?, query, if_revision };
+    // The body is dropped with the closure, before the wait begins.
+    let submit = async move || {
+        let upload = upload;
+        Ok(serde_json::from_str(&call.run(&task, &upload).await?)?)
+    };
+    submit_and_wait(call, wait, submit).await
+}
+
+/// The part of a deployment that runs in the upload's process.
+pub(super) async fn submit_files(
+    context: &Context,
+    mut input: Input,
+    query: DeployQuery,
+    if_revision: Option<u64>,
+) -> Result<Outcomes> {
     use crate::ops::image::resolve::Pull as Policy;
 
-    let submit = async || {
-        let (_files, mut input) = upload.unpack(call, query.force.words())?;
-        (input.remove_orphans, input.message) = (query.remove_orphans, query.message);
-        input.if_revision = call.head.revision;
-        input.pull = match query.pull {
-            Pull::Missing => Policy::Missing,
-            Pull::Always => Policy::Always,
-            Pull::Never => Policy::Never,
-        };
-        let rollouts = Box::pin(together::run(&call.context, &input, &options())).await;
-        let rollouts = rollouts.map_err(upload::refusal)?;
-        Ok((rollouts.outcomes, rollouts.revision))
+    (input.remove_orphans, input.message) = (query.remove_orphans, query.message);
+    (input.compose.force, input.if_revision) = (query.force.words(), if_revision);
+    input.pull = match query.pull {
+        Pull::Missing => Policy::Missing,
+        Pull::Always => Policy::Always,
+        Pull::Never => Policy::Never,
     };
-    change(call, query.wait, submit).await
+    let rollouts = Box::pin(together::run(context, &input, &options())).await;
+    let rollouts = rollouts.map_err(upload::refusal)?;
+    Ok((rollouts.outcomes, rollouts.revision))
 }
 
 pub(super) async fn scale(

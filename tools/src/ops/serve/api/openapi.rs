@@ -33,7 +33,7 @@ fn query_parameter((name, schema): (&String, &Value)) -> Value {
 
 fn header_parameters(route: &Route) -> Vec<Value> {
     let is_of_apps =
-        route.need == Permission::Deploy && !route.path.contains("/configs") && route.id != "plan";
+        route.need == Permission::Deploy && !route.path.contains("/configs");
     let revision = json!({
         "name": "If-Match", "in": "header",
         "description": "Fail with 412 unless the project is at this revision; \"0\" for a new one.",
@@ -61,7 +61,7 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
         Permission::Nothing => "Any role may call it.",
         Permission::Read => "The role must be able to read the project.",
         Permission::Logs => "The role must be able to read the project's logs.",
-        Permission::Deploy => "The role needs `deploy` in the project.",
+        Permission::Plan | Permission::Deploy => "The role needs `deploy` in the project.",
         Permission::Secret => "The role needs `secret` in the project.",
     };
     let mut operation = json!({

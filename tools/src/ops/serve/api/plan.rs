@@ -2,19 +2,27 @@
 
 use anyhow::Result;
 use axum::Json;
-use schemars::JsonSchema;
+use axum::body::Bytes;
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use super::call::Call;
+use super::call::{Call, Places};
 use super::changes::Force;
+use super::route::Answer;
 use super::status::current_revision;
-use super::upload::{self, Upload};
+use super::task::Task;
+use super::transcript::Transcript;
+use super::upload::{self, RawUpload};
 use crate::ops::app::changes::changes;
+use crate::ops::context::Context;
 use crate::ops::deploy::plan::{self, View};
 use crate::ops::failure;
 use crate::ops::serve::problem::Hazard;
+use crate::ops::specs::Input;
 
-#[derive(Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PlanQuery {
     #[serde(default)]
@@ -78,13 +86,46 @@ impl From<&View> for AppPlan {
     }
 }
 
+/// A [`Plan`] as JSON. It counts against its client's share until the client has read it.
+pub(super) struct EncodedPlan {
+    json: String,
+    _places: Places,
+}
+
+impl AsRef<[u8]> for EncodedPlan {
+    fn as_ref(&self) -> &[u8] {
+        self.json.as_bytes()
+    }
+}
+
+impl Answer for EncodedPlan {
+    fn responses(generator: &mut SchemaGenerator) -> serde_json::Value {
+        Json::<Plan>::responses(generator)
+    }
+
+    fn respond(self) -> Response {
+        ([(header::CONTENT_TYPE, "application/json")], Bytes::from_owner(self)).into_response()
+    }
+}
+
+pub(super) async fn plan(call: &Call, query: PlanQuery, upload: RawUpload) -> Result<EncodedPlan> {
+    let (context, revision) = (call.context.description()?, current_revision(call).await?);
+    let json = call.run(&Task::Plan { context, query, revision }, &upload).await?;
+    Ok(EncodedPlan { json, _places: call.leave_queues() })
+}
+
 /// Plans as if each hazard were accepted, so that one answer has the changes and all hazards.
-pub(super) async fn plan(call: &Call, query: PlanQuery, upload: Upload) -> Result<Json<Plan>> {
-    let (_files, mut input) = upload.unpack(call, query.force.words())?;
-    input.remove_orphans = query.remove_orphans;
-    let (revision, mut hazards) = (current_revision(call).await?, Vec::new());
+pub(super) async fn preview(
+    context: &Context,
+    mut input: Input,
+    query: PlanQuery,
+    revision: u64,
+    transcript: &Transcript,
+) -> Result<Plan> {
+    (input.remove_orphans, input.compose.force) = (query.remove_orphans, query.force.words());
+    let mut hazards = Vec::new();
     let preview = loop {
-        let planned = Box::pin(plan::plan(&call.context, &input)).await;
+        let planned = Box::pin(plan::plan(context, &input)).await;
         let error = match planned.and_then(|it| it.volumes.check().map(|()| it)) {
             Ok(preview) => break preview,
             Err(error) => error,
@@ -96,18 +137,18 @@ pub(super) async fn plan(call: &Call, query: PlanQuery, upload: Upload) -> Resul
             return Err(upload::refusal(error));
         }
         force.extend(new.iter().map(|it| it.word.to_owned()));
-        let hazard = |it: &failure::Hazard| Hazard { message: call.plain(&it.text), ..it.into() };
+        let hazard = |it: &failure::Hazard| Hazard { message: transcript.plain(&it.text), ..it.into() };
         hazards.extend(new.into_iter().map(hazard));
     };
     let problems =
         plan::check(&preview).err().map(|error| format!("{error:#}")).unwrap_or_default();
-    let mut notes = call.notes();
-    notes.extend(preview.lines().map(|line| call.plain(&crate::redact::passwords(&line))));
-    Ok(Json(Plan {
+    let mut notes = transcript.notes();
+    notes.extend(preview.lines().map(|line| transcript.plain(&crate::redact::passwords(&line))));
+    Ok(Plan {
         revision,
         apps: preview.apps.iter().map(AppPlan::from).collect(),
         hazards,
         problems: problems.lines().map(str::to_owned).collect(),
         notes,
-    }))
+    })
 }

@@ -14,6 +14,7 @@ use axum::{Extension, Json, Router};
 use compact::BTreeMap;
 use futures_util::future::LocalBoxFuture;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper::body::Body as _;
 use records::{Right, Verb};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::de::DeserializeOwned;
@@ -22,7 +23,10 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::PREFIX;
-use super::call::{Call, Head, Turn};
+use super::call::{Call, Head, Places};
+use super::process::{Job, Size};
+use super::task::Task;
+use super::upload::RawUpload;
 use crate::ops::serve::auth::Caller;
 use crate::ops::serve::problem::{Problem, Reason, bad_request};
 use crate::ops::serve::{Server, ServerState, worker};
@@ -37,6 +41,8 @@ pub(super) enum Permission {
     Nothing,
     Read,
     Logs,
+    /// The right to deploy, for a request that changes nothing.
+    Plan,
     Deploy,
     Secret,
 }
@@ -47,13 +53,13 @@ impl Permission {
             Self::Nothing => return None,
             Self::Read => Right::Read(Some(project)),
             Self::Logs => Right::Logs(Some(project)),
-            Self::Deploy => Right::Verb(Verb::Deploy, Some(project)),
+            Self::Plan | Self::Deploy => Right::Verb(Verb::Deploy, Some(project)),
             Self::Secret => Right::Verb(Verb::Secret, Some(project)),
         })
     }
 
-    fn is_change(self) -> bool {
-        matches!(self, Self::Deploy | Self::Secret)
+    fn is_queued(self) -> bool {
+        matches!(self, Self::Plan | Self::Deploy | Self::Secret)
     }
 }
 
@@ -64,6 +70,8 @@ pub(super) struct NoQuery {}
 
 /// What a handler takes as the request's body.
 pub(super) trait Body: Sized {
+    const IS_UPLOAD: bool = false;
+
     /// The schemas by media type; `None` if there is no body.
     fn content(generator: &mut SchemaGenerator) -> Option<Value>;
     fn read(is_json: bool, bytes: Bytes) -> Result<Self, Problem>;
@@ -131,6 +139,7 @@ pub(super) struct Route {
     pub(super) id: &'static str,
     pub(super) summary: &'static str,
     pub(super) shapes: fn(&mut SchemaGenerator) -> Shapes,
+    takes_upload: bool,
     handler: Box<Handler>,
 }
 
@@ -155,7 +164,8 @@ impl Route {
                 Ok(handler(call, query, body).await?.respond())
             })
         });
-        Self { method, path, need, id, summary, shapes: shapes::<Q, B, A>, handler }
+        let (shapes, takes_upload) = (shapes::<Q, B, A>, B::IS_UPLOAD);
+        Self { method, path, need, id, summary, shapes, takes_upload, handler }
     }
 
     pub(super) fn add_to(self, router: Router<Arc<Server>>) -> Router<Arc<Server>> {
@@ -191,18 +201,10 @@ impl Route {
         let slot = server.limits.slot(caller.name())?;
         let (parts, body) = request.into_parts();
         let mut head = self.head(parts).await?;
-        let (route, project) = (self.clone(), head.project.clone());
-        let is_change = self.need.is_change();
-        let (mut turn, mut bytes) = (Turn::default(), Bytes::new());
-        if is_change {
-            caller.check_namespace(&project)?;
-            // Whoever lacks the right takes no place in a queue.
-            let allowed = async move |it: &_| route.require(it, &project).await;
-            server.read(&caller, allowed).await?;
-            turn.project = Some(server.limits.turn(&head.project).await?);
-            turn.room = Some(server.limits.room().await?);
-            bytes = read_body(body).await?;
-        }
+        let (places, bytes) = match self.need.is_queued() {
+            true => self.enqueue(&server, &caller, &mut head, body).await?,
+            false => Default::default(),
+        };
         head.identify(&bytes);
 
         let (reply, response) = oneshot::channel();
@@ -212,9 +214,9 @@ impl Route {
                 Ok(context) => context,
                 Err(error) => return drop(reply.send(Problem::from(error).into_response())),
             };
-            let call = Call::new(server, caller, context, head, turn, reply);
+            let call = Call::new(server, caller, context, head, places, reply);
             let work = async {
-                if !is_change {
+                if !self.need.is_queued() {
                     self.require(&call.context, call.project()).await?;
                 }
                 (self.handler)(&call, bytes).await
@@ -228,6 +230,39 @@ impl Route {
         response.await.map_err(|_| Problem::internal())
     }
 
+    /// Reads the body of a change or a plan, and waits until it may begin. A project's turn comes
+    /// last, so that neither a slow client nor a costly file holds it.
+    async fn enqueue(
+        self: &Arc<Self>,
+        server: &Server,
+        caller: &Caller,
+        head: &mut Head,
+        body: axum::body::Body,
+    ) -> Result<(Places, Bytes)> {
+        caller.check_namespace(&head.project)?;
+        // Whoever lacks the right takes no place in a queue.
+        let (route, project) = (self.clone(), head.project.clone());
+        server.read(caller, async move |it: &_| route.require(it, &project).await).await?;
+
+        let (limits, client, project) = (&server.limits, caller.name(), head.project.as_str());
+        let mut share = Vec::from(limits.share(client, project).await?);
+        let length = body.size_hint().upper().and_then(|it| usize::try_from(it).ok());
+        let length = length.unwrap_or(BODY_BYTES_MAX).min(BODY_BYTES_MAX);
+        share.push(limits.body(length).await?);
+        let body = read_body(body, length).await?;
+        if self.need == Permission::Plan {
+            return Ok((Places { share, turn: None }, body));
+        }
+        if self.takes_upload {
+            let upload = &RawUpload { is_json: head.is_json, body: body.clone() };
+            let job = Job { limits, client, project, upload };
+            let (report, size) = job.run(&Task::Check, Size::Small).await?;
+            report.result?;
+            head.size = size;
+        }
+        Ok((Places { share, turn: Some(limits.turn(project).await?) }, body))
+    }
+
     async fn require(&self, context: &crate::ops::context::Context, project: &str) -> Result<()> {
         match self.need.right(project) {
             Some(right) => context.require(right).await,
@@ -236,9 +271,16 @@ impl Route {
     }
 }
 
-async fn read_body(body: axum::body::Body) -> Result<Bytes, Problem> {
-    match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
+async fn read_body(body: axum::body::Body, length: usize) -> Result<Bytes, Problem> {
+    let (mut body, mut bytes) = (Limited::new(body, BODY_BYTES_MAX), Vec::with_capacity(length));
+    let read = async {
+        while let Some(frame) = body.frame().await {
+            bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        Ok::<_, axum::BoxError>(())
+    };
+    match tokio::time::timeout(BODY_TIMEOUT, read).await {
+        Ok(Ok(())) => Ok(bytes.into()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Problem::new(
             Reason::TooLarge,
             format!(

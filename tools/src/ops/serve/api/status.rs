@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const GOSSIP_TIME: Duration = Duration::from_secs(5);
 
 /// Wait at most this many seconds for the result.
-#[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub(super) struct Wait(#[schemars(range(max = WAIT_S_MAX))] pub(super) u64);
 

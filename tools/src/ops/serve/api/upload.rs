@@ -13,8 +13,8 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::Call;
 use super::route::Body;
+use super::transcript::Transcript;
 use crate::ops::failure::Code;
 use crate::ops::serve::problem::{Problem, Reason, bad_request};
 use crate::ops::specs::foreign::ComposeOptions;
@@ -51,20 +51,34 @@ pub(super) struct Upload {
     profiles: Vec<String>,
 }
 
-impl Body for Upload {
+/// An [`Upload`] as it has arrived. Only its own [process](super::process) parses it.
+pub(super) struct RawUpload {
+    pub(super) is_json: bool,
+    pub(super) body: Bytes,
+}
+
+impl Body for RawUpload {
+    const IS_UPLOAD: bool = true;
+
     fn content(generator: &mut SchemaGenerator) -> Option<Value> {
-        let mut content = Json::<Self>::content(generator)?;
+        let mut content = Json::<Upload>::content(generator)?;
         let file = "One Compose file, file of Kubernetes objects or file of specs, as it is.";
         content["application/octet-stream"] =
             json!({ "schema": { "type": "string", "format": "binary", "description": file } });
         Some(content)
     }
 
-    fn read(is_json: bool, bytes: Bytes) -> Result<Self, Problem> {
+    fn read(is_json: bool, body: Bytes) -> Result<Self, Problem> {
+        Ok(Self { is_json, body })
+    }
+}
+
+impl Upload {
+    pub(super) fn decode(is_json: bool, bytes: Vec<u8>) -> Result<Self, Problem> {
         if is_json {
-            return Json::read(is_json, bytes).map(|Json(upload)| upload);
+            return Json::read(is_json, bytes.into()).map(|Json(upload)| upload);
         }
-        let text = compose::decode(bytes.into());
+        let text = compose::decode(bytes);
         let text = text.map_err(|error| bad_request(format!("cannot read the body: {error}")))?;
         if serde_json::from_str::<Value>(&text).is_ok_and(|it| it["files"].is_object()) {
             return Err(bad_request("send these files with `Content-Type: application/json`"));
@@ -125,27 +139,27 @@ pub(super) fn check_value_name(name: &str) -> Result<()> {
 
 impl Upload {
     /// Stores the files. They are deleted with the workspace.
-    pub(super) fn unpack(self, call: &Call, force: Vec<String>) -> Result<(Workspace, Input)> {
+    pub(super) fn unpack(self, project: &str, transcript: &Transcript) -> Result<(Workspace, Input)> {
         let count = self.files.len() + self.files_base64.len();
         if !(1..=FILES_MAX).contains(&count) {
             return Err(bad_request(format!("send 1 to {FILES_MAX} files, not {count}")).into());
         }
         let workspace = Workspace::create()?;
         // The directory's name is part of how manifests are recognised in the next deployment.
-        let root = workspace.path().join(call.project());
-        call.hide(&root);
-        for (name, text) in &self.files {
-            write(&root, name, text.as_bytes())?;
+        let root = workspace.path().join(project);
+        transcript.hide(&root);
+        let only = self.files.keys().next().filter(|_| count == 1).cloned();
+        for (name, text) in self.files {
+            write(&root, &name, text.as_bytes())?;
         }
-        for (name, text) in &self.files_base64 {
+        for (name, text) in self.files_base64 {
             let wrong = |_| bad_request(format!("{name} is not valid Base64"));
-            write(&root, name, &BASE64_STANDARD.decode(text).map_err(wrong)?)?;
+            write(&root, &name, &BASE64_STANDARD.decode(text).map_err(wrong)?)?;
         }
 
         let mut names = self.paths;
         if names.is_empty() {
-            let only = self.files.keys().next().filter(|_| count == 1);
-            names.push(only.map_or(".", String::as_str).to_owned());
+            names.push(only.unwrap_or_else(|| ".".into()));
         }
         let mut paths = Vec::new();
         for name in &names {
@@ -158,18 +172,17 @@ impl Upload {
         }
         let checkout = Checkout::new(root, self.env.into_iter().collect());
         let compose = ComposeOptions {
-            project: Some(call.project().to_owned()),
+            project: Some(project.to_owned()),
             profile: self.profiles,
-            force,
             checkout: Some(checkout.clone()),
             ..ComposeOptions::default()
         };
-        let draft = specs::change(&paths, &compose.lenient(), call.context.reporter())?;
+        let draft = specs::change(&paths, &compose.lenient(), transcript)?;
         checkout.check(&draft)?;
         for value in draft.stack.iter().flat_map(|stack| &stack.values) {
             check_value_name(&value.name)?;
         }
-        if let Some(other) = draft.all_namespaces().into_iter().find(|it| *it != call.project()) {
+        if let Some(other) = draft.all_namespaces().into_iter().find(|it| *it != project) {
             anyhow::bail!("the files have objects of the namespace {other}; deploy them there");
         }
         let (what, pull) = (paths.remove(0), crate::ops::image::resolve::Pull::default());
@@ -207,9 +220,9 @@ mod tests {
             ("\u{feff}apiVersion: v1\r\nkind: Pod\r\n", "manifests.yaml"),
             ("app = 'web'", "apps.toml"),
         ] {
-            let upload = Upload::read(false, text.into()).unwrap();
+            let upload = Upload::decode(false, text.into()).unwrap();
             assert_eq!(Vec::from_iter(upload.files.keys()), [name]);
         }
-        assert!(Upload::read(false, r#"{"files": {}}"#.into()).is_err());
+        assert!(Upload::decode(false, r#"{"files": {}}"#.into()).is_err());
     }
 }
