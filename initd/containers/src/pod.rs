@@ -35,12 +35,13 @@ pub const SPEC_BYTES_MAX: usize = 1 << 20;
 /// Most containers in a pod.
 pub const CONTAINERS_MAX: usize = 16;
 /// The limit on each of a container's tmpfs mounts, volume mounts and files.
-pub const MOUNTS_MAX: usize = 64;
-/// The limit on each of a container's bind mounts, devices and hooks. A GPU driver alone brings
-/// about a hundred files.
+pub const MOUNTS_MAX: usize = 256;
+/// The limit on a container's bind mounts. Each secret and config with a path is one.
+pub const BINDS_MAX: usize = 1536;
+/// The limit on each of a container's devices and hooks.
 pub const EDITS_MAX: usize = 240;
 /// Most volumes of a pod.
-pub const VOLUMES_MAX: usize = 16;
+pub const VOLUMES_MAX: usize = 64;
 /// Most arguments, and most environment variables.
 pub const STRINGS_MAX: usize = 4096;
 /// Longest container or pod name, in bytes.

@@ -34,8 +34,11 @@ pub const CONTENT_LEVEL: u64 = 3;
 
 /// The level of pod features of this build. 1: host names, aliases, mapped ports, headless
 /// services, probes with headers or TLS, `standby` and `{{ pod.env.NAME }}`. 2: route options and
-/// `[lan]`. 3: host access, `pool` and `unready`. 4: the host access `api`.
-pub const PODS_LEVEL: u64 = 4;
+/// `[lan]`. 3: host access, `pool` and `unready`. 4: the host access `api`. 5:
+/// [`LONG_LISTS_LEVEL`].
+pub const PODS_LEVEL: u64 = 5;
+/// The level of pod features that reads a spec for which [`Spec::has_long_lists`] holds.
+pub const LONG_LISTS_LEVEL: u64 = 5;
 
 /// The features that every node of this build has, whatever its machine and configuration.
 #[must_use]
@@ -275,7 +278,11 @@ impl fmt::Display for Demand {
             ),
             Self::Interface(name) => write!(f, "a network interface granted as {name}"),
             Self::HostAccess { word, .. } => write!(f, "a grant of the host access `{word}`"),
-            Self::Pods(4..) => f.write_str("a Quelea version that supports the host access `api`"),
+            Self::Pods(LONG_LISTS_LEVEL..) => f.write_str(
+                "a Quelea version that supports more than 16 volumes, ports and routes, or more \
+                 than 32 mounts, secrets, configs and host names",
+            ),
+            Self::Pods(4) => f.write_str("a Quelea version that supports the host access `api`"),
             Self::Pods(3) => {
                 f.write_str("a Quelea version that supports host access, `pool` and `unready`")
             }
@@ -347,12 +354,26 @@ impl Spec {
         if self.has_host_access(host_access::API) {
             list.push(Demand::Pods(4));
         }
+        if self.has_long_lists() {
+            list.push(Demand::Pods(LONG_LISTS_LEVEL));
+        }
         for word in self.host_access.iter().cloned() {
             list.push(Demand::HostAccess { namespace: self.namespace.clone(), word });
         }
         list.stable_sort();
         list.dedup();
         list
+    }
+
+    /// Whether a list is longer than release 0.5 allows. Its nodes cannot read such a spec.
+    #[must_use]
+    pub fn has_long_lists(&self) -> bool {
+        let is_long = |c: &Container| {
+            c.mounts.len().max(c.tmpfs.len()).max(c.secrets.len()).max(c.configs.len()) > 32
+        };
+        self.volumes.len().max(self.publish.len()) > 16
+            || self.webs().any(|web| web.hosts.len() > 32)
+            || self.containers.peek().iter().any(is_long)
     }
 
     fn uses_scheduling_level_1(&self) -> bool {

@@ -73,6 +73,10 @@ impl fmt::Display for Diagnostic {
 
 /// The known word nearest to a mistyped one, if it is near at all.
 pub(crate) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+    // No known word is half as long, and the distance costs the product of both lengths.
+    if word.len() > 128 {
+        return None;
+    }
     let bound = (word.chars().count().max(3)) / 3;
     known
         .iter()

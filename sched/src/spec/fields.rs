@@ -39,7 +39,8 @@ pub(super) struct Cx<'t> {
     pub(super) level: u32,
     /// The top-level keys in the text.
     pub(super) top: Vec<String>,
-    errors: Vec<(usize, Diagnostic)>,
+    /// Each with its message and help.
+    errors: Vec<(Range<usize>, String, Option<String>)>,
 }
 
 /// A value and its position.
@@ -80,15 +81,15 @@ impl<'t> Cx<'t> {
     }
 
     fn report(&mut self, span: Range<usize>, message: String, help: Option<String>) {
-        let at = span.start;
-        self.errors.push((at, Diagnostic::at(self.file, self.text, span, message, help)));
+        self.errors.push((span, message, help));
     }
 
     /// The errors, in the order of the text.
     pub(super) fn finish(mut self) -> Vec<Diagnostic> {
-        self.errors.stable_sort_by_key(|(at, _)| *at);
-        self.errors.truncate(DIAGNOSTICS_MAX);
-        self.errors.into_iter().map(|(_, d)| d).collect()
+        self.errors.stable_sort_by_key(|(span, ..)| span.start);
+        // Each diagnostic scans the text and copies its line, so only those that are shown exist.
+        let first = self.errors.into_iter().take(DIAGNOSTICS_MAX);
+        first.map(|it| Diagnostic::at(self.file, self.text, it.0, it.1, it.2)).collect()
     }
 }
 

@@ -72,9 +72,13 @@ pub const CONTAINERS_MAX: usize = 16;
 /// Entries of one table or list. Variables and arguments have their own [`bounds`].
 pub const ENTRIES_MAX: usize = 128;
 /// Volumes of one pod.
-pub const VOLUMES_MAX: usize = 16;
-/// Mounts, tmpfs entries and devices of one container, each.
-pub const MOUNTS_MAX: usize = 32;
+pub const VOLUMES_MAX: usize = 64;
+/// Mounts and tmpfs entries of one container, each.
+pub const MOUNTS_MAX: usize = 128;
+/// Secrets and configs of one container, each.
+pub const VALUES_MAX: usize = 512;
+/// Entries in `devices` of one container.
+pub const DEVICE_NAMES_MAX: usize = 32;
 /// Counted devices of one pod.
 pub const DEVICES_MAX: u32 = 64;
 /// Kinds of counted devices of one pod.

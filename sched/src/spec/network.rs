@@ -18,7 +18,7 @@ pub(super) use web::HOSTS_MAX;
 pub use web::{Tls, Web};
 
 /// Entries of `[[publish]]` of one app; each may be a range.
-pub const PUBLISH_MAX: usize = 16;
+pub const PUBLISH_MAX: usize = 128;
 /// Published ports of one app; enough for a TURN server.
 pub(super) const PUBLISHED_PORTS_MAX: usize = 16_384;
 

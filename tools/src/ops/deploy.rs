@@ -22,12 +22,12 @@ mod zone;
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use client::types::{AppPhase, PlannedApp};
 use client::{Error, ErrorCode, routes};
 use planner::{App, Cause, DesiredState, Removal};
 use records::Submission;
-use sched::spec::demand::{BUDGET_LEVEL, CONTENT_LEVEL};
+use sched::spec::demand::{BUDGET_LEVEL, CONTENT_LEVEL, LONG_LISTS_LEVEL};
 use sched::spec::{Demand, Kind, NetworkAccess};
 
 pub(super) use self::resolve::resolve;
@@ -132,12 +132,31 @@ fn draft(source: &Source) -> PlannedApp {
 /// Fails if the node would refuse a spec for the operator's rights, another namespace or a disk
 /// quota. It comes before the first write, so that such a spec leaves no volume or secret behind.
 async fn check_admission(context: &Context, change: &Change) -> Result<()> {
+    check_long_lists(context, change).await?;
     let apps = Vec::from_iter(change.sources.iter().map(draft));
     match context.endpoint.post::<()>(&routes::check_specs(), &apps).await {
         // The submission is checked in any case.
         Err(Error::Refused { code: ErrorCode::NoSuchRoute | ErrorCode::TooLarge, .. }) => Ok(()),
         checked => checked.context("nothing was submitted"),
     }
+}
+
+/// An older node would only report its own limit, and not that an upgrade raises it.
+async fn check_long_lists(context: &Context, change: &Change) -> Result<()> {
+    let Some(source) = change.sources.iter().find(|it| it.spec.has_long_lists()) else {
+        return Ok(());
+    };
+    let offers = grants::offers_for(context, &source.spec.namespace).await?.unwrap_or_default();
+    let needs = Demand::Pods(LONG_LISTS_LEVEL);
+    let old = offers.nodes.into_iter().filter(|(_, features)| !needs.met(features));
+    let old = Vec::from_iter(old.map(|(node, _)| node)).join(", ");
+    ensure!(
+        old.is_empty(),
+        "app {} needs {needs}, and these nodes run an older one: {old}; run `quelea node upgrade \
+         --all` first. Nothing was submitted",
+        source.app()
+    );
+    Ok(())
 }
 
 /// Returns the specs named on the command line, or the one generated for an image, and the plan for

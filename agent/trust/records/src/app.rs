@@ -12,8 +12,8 @@ use sched::spec::{Diagnostic, NetworkAccess, VolumeKind};
 pub const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
 /// The size limit of a submission: spec text and image records, including those of its fallback.
 pub const SUBMISSION_BYTES_MAX: usize = 1 << 20;
-/// Images that one spec may name.
-pub const IMAGES_MAX: usize = 32;
+/// Images that one spec may name: one for each container and volume.
+pub const IMAGES_MAX: usize = sched::spec::CONTAINERS_MAX + sched::spec::VOLUMES_MAX;
 
 sched::tagged! {
     /// A spec text and the exact images that it resolves to. The enclosing record has the signer,
@@ -327,7 +327,7 @@ mod tests {
         assert!(long.to_body().unwrap_err().to_string().contains("bytes"));
         let images = (0..=IMAGES_MAX).map(|n| (n.to_string(), vec![1])).collect();
         let many = Submission { images, ..small };
-        assert_eq!(many.to_body(), Err(SubmissionError::Images(33)));
+        assert_eq!(many.to_body(), Err(SubmissionError::Images(IMAGES_MAX + 1)));
         assert!(many.image_records().unwrap_err().to_string().contains("the image 0"));
         assert!(Submission::from_body(&[1, 2, 3]).is_err());
     }

@@ -160,8 +160,9 @@ pub fn layer_quota(slot: u32, at: usize, bytes: u64) -> Quota {
 
 /// The quota of a pod's scratch volume: `at` is its place among those of the spec.
 pub fn scratch_quota(slot: u32, at: usize, bytes: u64) -> Quota {
-    let of_pod = u32::try_from(at).unwrap_or(0) % VOLUMES;
-    Quota { project: PROJECT_SCRATCH + slot * VOLUMES + of_pod, bytes, files: ENTRIES_MAX }
+    let at = u32::try_from(at).unwrap_or(0);
+    let project = PROJECT_SCRATCH + at / VOLUMES * SCRATCH_BANK + slot * VOLUMES + at % VOLUMES;
+    Quota { project, bytes, files: ENTRIES_MAX }
 }
 
 /// The quota of a volume that outlives its pods.
@@ -177,8 +178,10 @@ pub fn volume_quota(dir: &std::path::Path, bytes: u64) -> Quota {
 /// Project ids per pod.
 #[allow(clippy::cast_possible_truncation, reason = "sixteen")]
 const CONTAINERS: u32 = sched::spec::CONTAINERS_MAX as u32;
-#[allow(clippy::cast_possible_truncation, reason = "sixteen")]
-const VOLUMES: u32 = sched::spec::VOLUMES_MAX as u32;
+/// The pods of release 0.5 have these ids on disk, so further scratch volumes are in further banks.
+const VOLUMES: u32 = 16;
+/// The ids of one bank: enough for 65,536 slots.
+const SCRATCH_BANK: u32 = VOLUMES << 16;
 /// A layer with less room than this is full: a write of a usual size fails.
 const FULL_BYTES: u64 = 64 << 10;
 

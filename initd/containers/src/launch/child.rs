@@ -77,8 +77,8 @@ pub(super) fn run(plan: &Plan<'_>, pipes: &Pipes<'_>) -> Infallible {
 }
 
 fn report(fd: RawFd, (step, index, errno): StepError) -> ! {
-    let e = errno.raw_os_error().to_le_bytes();
-    let bytes: [u8; REPORT_BYTES] = [step as u8, index.min(255) as u8, e[0], e[1], e[2], e[3]];
+    let (e, i) = (errno.raw_os_error().to_le_bytes(), index.to_le_bytes());
+    let bytes: [u8; REPORT_BYTES] = [step as u8, i[0], i[1], e[0], e[1], e[2], e[3]];
     sys::write_raw(fd, &bytes);
     sys::exit(127)
 }

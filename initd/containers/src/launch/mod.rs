@@ -131,7 +131,7 @@ impl Failure {
 
 /// The size of a child's failure report: the step, the index of the mount or string concerned, and
 /// the errno.
-pub(crate) const REPORT_BYTES: usize = 6;
+pub(crate) const REPORT_BYTES: usize = 7;
 
 /// A cloned child: a container's first process, or an exec.
 #[derive(Debug)]
@@ -176,11 +176,11 @@ pub(crate) fn start(
 pub(crate) fn failure(plan: &LaunchErrorContext, report: &[u8]) -> Failure {
     let (Some(step), Some(index), Some(errno)) = (
         report.first().and_then(|s| Step::ALL.get(usize::from(*s))),
-        report.get(1),
-        report.get(2..6).and_then(|b| b.try_into().ok()).map(i32::from_le_bytes),
+        report.get(1..3).and_then(|b| b.try_into().ok()).map(u16::from_le_bytes),
+        report.get(3..7).and_then(|b| b.try_into().ok()).map(i32::from_le_bytes),
     ) else {
         return Failure::new(Step::Clone, Errno::IO, "the container process exited during setup");
     };
     let errno = Errno::from_raw_os_error(errno);
-    explain::failure(plan, *step, usize::from(*index), errno)
+    explain::failure(plan, *step, usize::from(index), errno)
 }

@@ -1,7 +1,7 @@
 //! Validates a pod spec without starting anything.
 
 use super::{
-    CONTAINERS_MAX, Check, ContainerSpec, EDITS_MAX, Kind, MOUNTS_MAX, PodSpec, Probe, Resources,
+    BINDS_MAX, CONTAINERS_MAX, Check, ContainerSpec, EDITS_MAX, Kind, MOUNTS_MAX, PodSpec, Probe, Resources,
     Root, STRINGS_MAX, Seccomp, VOLUMES_MAX, is_name,
 };
 use crate::error::{Error, Result};
@@ -39,7 +39,7 @@ impl PodSpec {
             return bad(field.into(), why);
         }
         if self.volumes.len() > VOLUMES_MAX {
-            return bad("volumes".into(), "a pod can have at most 16 volumes");
+            return bad("volumes".into(), "a pod can have at most 64 volumes");
         }
         for (i, v) in self.volumes.iter().enumerate() {
             if !is_name(&v.name) || self.volumes.iter().take(i).any(|o| o.name == v.name) {
@@ -131,10 +131,10 @@ impl ContainerSpec {
     fn check_mounts(&self, is_volume: &dyn Fn(&str) -> bool) -> Result<(), Violation> {
         let nul = |s: &str| s.contains('\0');
         if self.tmpfs.len().max(self.volumes.len()).max(self.files.len()) > MOUNTS_MAX {
-            return Err(("tmpfs/volumes/files", "at most 64 mounts of each kind are allowed"));
+            return Err(("tmpfs/volumes/files", "at most 256 mounts of each kind are allowed"));
         }
-        if self.binds.len() > EDITS_MAX {
-            return Err(("binds", "at most 240 bind mounts are allowed"));
+        if self.binds.len() > BINDS_MAX {
+            return Err(("binds", "at most 1536 bind mounts are allowed"));
         }
         let targets = self.binds.iter().map(|b| &b.target);
         let targets = targets.chain(self.tmpfs.iter().map(|t| &t.target));

@@ -151,7 +151,7 @@ pub const SPEC: Section = Section {
         ),
         key(
             "publish",
-            "Node ports or host names that forward to the app: see [[publish]]. At most 16 \
+            "Node ports or host names that forward to the app: see [[publish]]. At most 128 \
              entries.",
             "publish = [{ port = 80, to = 8080 }]",
         ),

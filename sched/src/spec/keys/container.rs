@@ -205,23 +205,23 @@ pub const CONTAINER: Section = Section {
         ),
         key(
             "tmpfs",
-            "Directories held in memory. `quelea app spec --help tmpfs` lists the keys.",
+            "Up to 128 directories held in memory. `quelea app spec --help tmpfs` lists the keys.",
             "tmpfs = [{ path = \"/tmp\" }]",
         ),
         key(
             "mounts",
-            "The pod's volumes to mount in this container. `quelea app spec --help mounts` \
-                 lists the keys.",
+            "The pod's volumes to mount in this container, at up to 128 paths. `quelea app spec \
+             --help mounts` lists the keys.",
             "mounts = []",
         ),
         key(
             "secrets",
-            "The secrets to mount. `quelea app spec --help secrets` lists the keys.",
+            "Up to 512 secrets to mount. `quelea app spec --help secrets` lists the keys.",
             "secrets = [{ name = \"db-password\" }]",
         ),
         key(
             "configs",
-            "The config objects to mount. Takes the same keys as `secrets`.",
+            "Up to 512 config objects to mount. Takes the same keys as `secrets`.",
             "configs = [{ name = \"nginx\", path = \"/etc/nginx/nginx.conf\" }]",
         ),
         key(

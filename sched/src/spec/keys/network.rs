@@ -42,7 +42,7 @@ pub const PUBLISH: Section = Section {
         ),
         key(
             "host",
-            "One or more host names to serve on ports 443 and 80 of the nodes. `*.example.com` \
+            "Up to 128 host names to serve on ports 443 and 80 of the nodes. `*.example.com` \
              matches one level of subdomains. Set the `to` key to the port that the containers \
              listen on.",
             "host = [\"shop.example.com\", \"www.example.com\"]\nto = 8080",

@@ -5,7 +5,7 @@ use super::{Place, Section, key};
 /// `[[volume]]`.
 pub const VOLUME: Section = Section {
     name: "[[volume]]",
-    what: "A volume that the pod's containers can mount. A pod has at most 16.",
+    what: "A volume that the pod's containers can mount. A pod has at most 64.",
     place: Place::Table("[[volume]]", "name = \"data\"\nsize = \"1Gi\""),
     keys: &[
         key(

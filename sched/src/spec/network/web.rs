@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{PathMatch, RouteOptions};
 
 /// Host names of one entry of `[[publish]]`.
-pub(in crate::spec) const HOSTS_MAX: usize = 32;
+pub(in crate::spec) const HOSTS_MAX: usize = 128;
 
 /// The HTTP settings of a `[[publish]]` entry with `host`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

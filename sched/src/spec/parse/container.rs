@@ -335,7 +335,7 @@ fn workdir(text: &str) -> Result<String, ValueError> {
 
 fn tmpfs(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Tmpfs> {
     let tables = table.tables(cx, "tmpfs", &keys::TMPFS).unwrap_or_default();
-    too_many(cx, "tmpfs", &tables);
+    too_many(cx, "tmpfs mounts", &tables, MOUNTS_MAX);
     let mut list = Vec::new();
     for at in &tables {
         let size_bytes = size(cx, at, "size", 4096..=1 << 46).unwrap_or(64 << 20);
@@ -358,7 +358,7 @@ fn tmpfs(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Tmpfs> {
 
 fn mounts(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<Mount> {
     let tables = table.tables(cx, "mounts", &keys::MOUNTS).unwrap_or_default();
-    too_many(cx, "mounts", &tables);
+    too_many(cx, "volume mounts", &tables, MOUNTS_MAX);
     let mut list = Vec::new();
     for at in &tables {
         let volume = required(cx, at, "volume");
@@ -392,12 +392,11 @@ fn subpath(text: &str) -> Result<Option<String>, ValueError> {
     }
 }
 
-pub(super) fn too_many(cx: &mut Cx<'_>, key: &str, tables: &[Table<'_, '_>]) {
-    if let Some(extra) = tables.get(MOUNTS_MAX) {
-        cx.error(
-            extra.span.clone(),
-            format!("the list `{key}` has more than {MOUNTS_MAX} entries"),
-        );
+/// The message names no key, because a converted file has others.
+pub(super) fn too_many(cx: &mut Cx<'_>, what: &str, tables: &[Table<'_, '_>], max: usize) {
+    if let Some(extra) = tables.get(max) {
+        let message = format!("a container can have at most {max} {what}, not {}", tables.len());
+        cx.error(extra.span.clone(), message);
     }
 }
 

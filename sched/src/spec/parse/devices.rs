@@ -5,7 +5,7 @@ use toml::Spanned;
 
 use super::name;
 use crate::spec::fields::{Cx, Table};
-use crate::spec::{Container, DEVICE_KINDS_MAX, DEVICES_MAX, MOUNTS_MAX, Spec};
+use crate::spec::{Container, DEVICE_KINDS_MAX, DEVICE_NAMES_MAX, DEVICES_MAX, Spec};
 
 /// The entries, sorted. A counted one is always `KIND=N`, so both spellings give one template.
 pub(super) fn devices(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
@@ -35,8 +35,8 @@ pub(super) fn devices(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Vec<String> {
     }
     list.stable_sort();
     list.dedup();
-    if list.len() > MOUNTS_MAX {
-        cx.error(table.span.clone(), format!("`devices` has more than {MOUNTS_MAX} entries"));
+    if list.len() > DEVICE_NAMES_MAX {
+        cx.error(table.span.clone(), format!("`devices` has more than {DEVICE_NAMES_MAX} entries"));
     }
     list
 }

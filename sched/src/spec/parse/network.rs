@@ -56,8 +56,8 @@ fn published_at(text: &str) -> Result<Option<Ipv4Addr>, ValueError> {
 pub(super) fn publish(cx: &mut Cx<'_>, top: &Table<'_, '_>) -> Vec<Publish> {
     let tables = top.tables(cx, "publish", &keys::PUBLISH).unwrap_or_default();
     if let Some(extra) = tables.get(PUBLISH_MAX) {
-        let message = format!("an app has at most {PUBLISH_MAX} entries in [[publish]]");
-        cx.error_help(extra.span.clone(), message, "use `end_port` for a range of ports");
+        let message = format!("an app can have at most {PUBLISH_MAX} published ports and routes");
+        cx.error_help(extra.span.clone(), message, "a range of ports counts as one");
     }
     let mut list: Vec<Publish> = Vec::new();
     for table in &tables {

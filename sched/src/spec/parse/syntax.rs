@@ -2,10 +2,12 @@
 
 use toml::de::Error;
 
-use crate::spec::fields::Cx;
+use crate::spec::fields::{Cx, DIAGNOSTICS_MAX};
 
 /// Reports the parser's errors, one per line where the cause is known.
 pub(super) fn report(cx: &mut Cx<'_>, errors: &[Error]) {
+    // Each error costs a pass over its line, which may be the whole text.
+    let errors = errors.get(..4 * DIAGNOSTICS_MAX).unwrap_or(errors);
     let mut explained = Vec::new();
     for e in errors {
         let at = e.span().map_or(0, |span| span.start);
@@ -59,6 +61,10 @@ fn cause(text: &str, (start, end): (usize, usize), at: usize, error: &str) -> Op
         return Some(Cause { span, message, help: help.to_owned() });
     }
     let at = text.floor_char_boundary(at).clamp(start, end);
+    if error.contains("recursion") {
+        let message = "tables, lists or dotted keys are nested more than 80 levels deep".to_owned();
+        return Some(Cause { span: at..at, message, help: "close the open brackets".to_owned() });
+    }
     let next = text[at..end].trim_start().chars().next();
     if error.starts_with("unexpected key or value") && matches!(next, Some(';' | ',')) {
         let message = "a TOML line must not end with `;` or `,`".to_owned();

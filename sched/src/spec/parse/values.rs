@@ -4,7 +4,7 @@ use super::container::{signal, too_many};
 use super::{name, path, required};
 use crate::spec::bounds::{Bounds, is_value_name};
 use crate::spec::fields::{Cx, Table};
-use crate::spec::{ValueError, ValueMount, keys};
+use crate::spec::{VALUES_MAX, ValueError, ValueMount, keys};
 
 pub(super) fn value_mounts(
     cx: &mut Cx<'_>,
@@ -13,7 +13,7 @@ pub(super) fn value_mounts(
 ) -> Vec<ValueMount> {
     let section = if key == "secrets" { &keys::SECRETS } else { &keys::CONFIGS };
     let tables = table.tables(cx, key, section).unwrap_or_default();
-    too_many(cx, key, &tables);
+    too_many(cx, key, &tables, VALUES_MAX);
     let mut list: Vec<ValueMount> = Vec::new();
     for at in &tables {
         let mode = at.read(cx, "mode", |text| {
