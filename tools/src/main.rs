@@ -2,6 +2,9 @@
 
 use std::process::ExitCode;
 
+/// An error may quote its input, of any length.
+const ERROR_BYTES_MAX: usize = 64 << 10;
+
 #[global_allocator]
 static ALLOCATOR: tools::Allocator = tools::Allocator;
 
@@ -36,7 +39,8 @@ fn main() -> ExitCode {
             if let Some(usage) = usage_error {
                 usage.exit();
             }
-            tools::output::eprint(format_args!("quelea: {error:#}\n"));
+            let text = tools::text::shortened(&format!("{error:#}"), ERROR_BYTES_MAX);
+            tools::output::eprint(format_args!("quelea: {text}\n"));
             if let Some(client::Error::Unreachable { .. }) = error.downcast_ref() {
                 eprintln!(
                     "Check that quelead is running on that node, or use another node: --node NAME, or --node NAME@ADDRESS."

@@ -476,6 +476,27 @@ mod tests {
     }
 
     #[test]
+    fn a_list_beyond_the_limit_of_release_0_5_needs_newer_nodes() {
+        for (before, entry, after, old_max) in [
+            ("volume = [", "{ name = 'v#', kind = 'empty' }", "]\n@", 16),
+            ("publish = [", "{ port = 1# }", "]\n@", 16),
+            ("publish = [{ to = 80, host = [", "'h#.test'", "] }]\n@", 32),
+            ("@tmpfs = [", "{ path = '/t#' }", "]", 32),
+            ("@secrets = [", "{ name = 's#' }", "]", 32),
+            ("@configs = [", "{ name = 'c#' }", "]", 32),
+            ("volume = [{ name = 'v', kind = 'empty' }]\n@mounts = [", "{ volume = 'v', path = '/#' }", "]", 32),
+        ] {
+            let needs_level = |count: usize| {
+                let list = Vec::from_iter((0..count).map(|n| entry.replace('#', &n.to_string())));
+                let text = format!("app = 'a'\n{before}{}{after}", list.join(","));
+                let text = text.replace('@', "[[container]]\nname = 'c'\nimage = 'i'\n");
+                Spec::parse(&text, "").expect(entry).demands().contains(&Demand::Pods(LONG_LISTS_LEVEL))
+            };
+            assert_eq!([old_max, old_max + 1].map(needs_level), [false, true], "{entry}");
+        }
+    }
+
+    #[test]
     fn amounts_of_features_are_compared() {
         let have = Features::from([("cpus".into(), 4), ("hugepages.2Mi".into(), 4 << 20)]);
         assert!(Demand::Cpus(4).met(&have) && !Demand::Cpus(5).met(&have));

@@ -29,7 +29,8 @@ pub struct Apps {
     /// of *.toml specs, or - for standard input
     #[arg(value_name = "IMAGE|SPEC")]
     pub what: String,
-    /// More specs, submitted together with the first; after an image, its arguments
+    /// More specs, submitted together with the first; after a Compose file, the services to deploy;
+    /// after an image, its arguments
     #[arg(value_name = "SPEC")]
     pub more: Vec<String>,
     /// Arguments for the image's entrypoint

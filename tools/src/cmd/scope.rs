@@ -1,10 +1,13 @@
 //! Gives the names on a command line their namespace: that of `-n`, the user's default, or the
 //! project of the current directory.
 
+mod local;
+
 use anyhow::{Result, bail};
 use compact::BTreeSet;
 use serde_json::json;
 
+use self::local::Lookup;
 use crate::cli::{
     self, AppAction, Apps, BackupAction, Command, Config, FlockAction, Global, Image, Net,
     PodAction, Registry, Secret, VolumeAction,
@@ -19,6 +22,8 @@ use crate::text;
 
 /// `quelea namespace use`.
 pub(super) fn default(format: Format, name: Option<&str>, unset: bool) -> Result<()> {
+    let name = name.map(namespace::as_stored);
+    let name = name.as_deref();
     if name.is_some() || unset {
         namespace::set_default(name)?;
         if let Some(name) = name {
@@ -134,6 +139,16 @@ fn bare(argument: &str, may_be_file: bool) -> Option<&str> {
     stem.filter(|_| !name.contains('/') && !is_file)
 }
 
+/// Spells the namespace and the app of an argument as a deployment has stored them.
+fn as_stored(argument: &str, names_app: bool) -> String {
+    let (head, tail) = argument.split_at(argument.find(['.', ':']).unwrap_or(argument.len()));
+    let name = |name: &str| if names_app { namespace::as_stored(name) } else { name.to_owned() };
+    match head.split_once('/') {
+        Some((own, rest)) => format!("{}/{}{tail}", namespace::as_stored(own), name(rest)),
+        None => name(head) + tail,
+    }
+}
+
 pub(super) async fn apply(
     context: &mut Context,
     global: &Global,
@@ -149,7 +164,7 @@ pub(super) async fn apply(
     {
         bail!("-n does not apply to this command; give --namespace after it");
     }
-    let scope = global.scope.clone().or_else(namespace::default);
+    let scope = global.scope.clone().or_else(namespace::default).map(|it| namespace::as_stored(&it));
     scope.as_deref().map(namespace::check).transpose()?;
     context.namespace = scope.clone().filter(|_| !global.all_namespaces);
     if let Some(scope) = &scope {
@@ -164,12 +179,18 @@ pub(super) async fn apply(
             rm.translation.project.get_or_insert_with(|| scope.clone());
         }
     }
-    let is_rm = matches!(command, Command::Rm(_));
+    if let Command::Rm(cli::Rm { namespace: Some(name), .. }) = command {
+        *name = namespace::as_stored(name);
+    }
+    let (is_rm, lookup) = (matches!(command, Command::Rm(_)), Lookup::of(command));
     let (object, names) = names(command);
     for name in names {
         let takes_project = object == Object::AppOrProject;
         if let Some(scope) = scope.as_ref().filter(|_| is_typed && takes_project && name == ".") {
             *name = format!("{scope}/");
+        }
+        if !((takes_project || is_rm) && crate::ops::app::stack::is_file(name)) {
+            *name = as_stored(name, object != Object::Other || is_rm);
         }
         let Some(app) = bare(name, takes_project || is_rm) else { continue };
         let namespace = match &scope {
@@ -180,8 +201,7 @@ pub(super) async fn apply(
                 continue;
             }
             Some(scope) => Some(scope.clone()),
-            None if object == Object::Other => None,
-            None => local_project_with(context, app).await?,
+            None => lookup.project(context, name).await?,
         };
         if let Some(namespace) = namespace {
             *name = format!("{namespace}/{name}");
@@ -215,22 +235,6 @@ pub(super) async fn select(
     }
     names.extend(selected);
     Ok(())
-}
-
-/// The project of the current directory, if it has this app and the namespace `default` has not.
-async fn local_project_with(context: &Context, app: &str) -> Result<Option<String>> {
-    let Some(project) = namespace::local_project().filter(|it| it != "default") else {
-        return Ok(None);
-    };
-    if !has_app(context, &project, app).await? {
-        return Ok(None);
-    }
-    if has_app(context, "default", app).await? {
-        let text = format!("{app} means default/{app}; this directory's is {project}/{app}");
-        context.reporter().warn(&text);
-        return Ok(None);
-    }
-    Ok(Some(project))
 }
 
 /// An image runs in the namespace. A file names its own, which only `-n` overrides.
@@ -296,6 +300,20 @@ mod tests {
             let mut cli = cli::parse(line.split(' '), || false).expect(&line);
             assert!(names(&mut cli.command).1.iter().any(|name| *name == "wanted"), "{line}");
         }
+    }
+
+    #[test]
+    fn names_are_spelled_as_they_were_deployed() {
+        for (typed, stored) in [
+            ("my_notes/", "my-notes/"),
+            ("My_Notes/my_db.0:/a_b/c_d", "my-notes/my-db.0:/a_b/c_d"),
+            ("my_db.node_1", "my-db.node_1"),
+            ("/a_b/c_d:e", "/a_b/c_d:e"),
+            ("_", "_"),
+        ] {
+            assert_eq!(as_stored(typed, true), stored);
+        }
+        assert_eq!(as_stored("my_notes/db_key", false), "my-notes/db_key");
     }
 
     #[test]

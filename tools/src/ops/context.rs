@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use bundle::Bundle;
 use client::API_PORT;
 use client::routes;
-use client::types::{Nodes, Pod};
+use client::types::{App, Nodes, Pod};
 use client::{Endpoint, only};
 use identity::OperatorKey;
 
@@ -235,17 +235,31 @@ impl Context {
     /// # Errors
     /// No such replica, or its node cannot be reached.
     pub async fn find_pod(&self, pod: &str) -> Result<(Endpoint, Pod)> {
-        let (namespace, name) = split_namespace(pod);
         let mut matching = self.find_pods(pod).await?;
         // A pod that has ended cannot serve requests.
         matching.retain(|pod| !pod.over);
-        let pod = matching.into_iter().next().ok_or_else(|| {
-            missing(format!(
-                "no replica {namespace}/{name}, or it is still starting; see `quelea ps`"
-            ))
-        })?;
+        let Some(pod) = matching.into_iter().next() else { return Err(self.no_replica(pod).await) };
         let endpoint = self.reach(&pod.node).await?;
         Ok((endpoint, pod))
+    }
+
+    /// The error for `[NAMESPACE/]APP[.SLOT]` if it matches no pod.
+    pub async fn no_replica(&self, pod: &str) -> anyhow::Error {
+        let (namespace, name) = split_namespace(pod);
+        let app = name.split('.').next().unwrap_or(name);
+        let path = format!("{}?namespace={}", routes::apps(), client::escape(namespace));
+        let apps = self.endpoint.get::<Vec<App>>(&path).await.ok().map(|all| {
+            Vec::from_iter(all.into_iter().filter(|it| it.namespace == namespace).map(|it| it.app))
+        });
+        let cause = match apps {
+            Some(apps) if apps.is_empty() => format!("{namespace} has no apps; see `quelea ps -A`"),
+            Some(apps) if apps.iter().all(|it| it != app) => {
+                let names = crate::text::shortened(&apps.join(", "), 200);
+                format!("{namespace} has no app {app}, only {names}; see `quelea ps`")
+            }
+            _ => format!("it does not run, or not yet; see `quelea why {namespace}/{app}`"),
+        };
+        missing(format!("no replica {namespace}/{name}: {cause}"))
     }
 
     /// Returns the API endpoint of a node.

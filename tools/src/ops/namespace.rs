@@ -29,6 +29,17 @@ pub fn check(namespace: &str) -> Result<()> {
     Ok(())
 }
 
+/// The name that a deployment gives to a project or a service, such as `my-notes` for `my_notes`.
+/// A text that Compose would not take as a name is returned unchanged.
+#[must_use]
+pub fn as_stored(name: &str) -> String {
+    let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.ends_with(|c: char| c.is_ascii_alphanumeric())
+        && name.len() <= identity::NAME_BYTES_MAX
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+    if is_name { compose::project_name(name) } else { name.to_owned() }
+}
+
 /// Returns the namespace in [`VARIABLE`], or else the stored one.
 #[must_use]
 pub fn default() -> Option<String> {

@@ -11,7 +11,6 @@ use client::{only, routes};
 use serde::Serialize;
 
 use super::context::{Context, split_namespace, staying_first};
-use super::failure::missing;
 
 /// A replica and its containers.
 #[derive(Serialize)]
@@ -29,9 +28,7 @@ pub async fn inspect(context: &Context, target: &str) -> Result<Replica> {
     pods.retain(|p| p.namespace == namespace && p.name == name);
     pods.sort_by_cached_key(staying_first);
     let Some(pod) = pods.into_iter().next() else {
-        return Err(missing(format!(
-            "no replica {namespace}/{name} in this flock, or it is still starting; see `quelea ps`"
-        )));
+        return Err(context.no_replica(target).await);
     };
     if !pod.node_alive {
         bail!(

@@ -2,11 +2,14 @@
 
 mod build;
 mod disk;
+mod excerpt;
 pub mod foreign;
+pub mod format;
 pub mod from_image;
 mod names;
 mod parts;
 pub mod schema;
+mod services;
 pub mod sites;
 mod stack;
 
@@ -19,6 +22,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use compact::{BTreeMap, BTreeSet};
 use sched::Spec;
 use sched::spec::Kind;
+use sched::spec::bounds::Bounds;
+use sched::spec::defaults::LEVEL;
+use toml::Spanned;
+use toml::de::DeTable;
 
 use self::foreign::ComposeOptions;
 use self::from_image::ImageOptions;
@@ -38,6 +45,10 @@ use crate::ops::report::Reporter;
 
 /// The number of skipped files listed for a directory.
 const OTHERS_MAX: usize = 8;
+/// The specs of one command, as many as its Kubernetes objects.
+const SPECS_MAX: usize = 10_000;
+/// After this many invalid specs, the rest is not read.
+const INVALID_SPECS_MAX: usize = 20;
 
 /// The [`Source::project`] of a spec whose file says nothing about other apps: a spec file, or
 /// standard input.
@@ -254,7 +265,7 @@ impl Change {
 pub fn are_several(what: &[String]) -> bool {
     let holds_several = |word: &String| {
         let text = if is_spec(word) { text(Path::new(word)).ok() } else { None };
-        text.is_some_and(|text| compose::is_foreign(&text) || parts::split(&text).len() > 1)
+        text.is_some_and(|it| format::is_foreign(word.as_ref(), &it) || parts::split(&it).len() > 1)
     };
     what.len() > 1 || what.first().is_some_and(|word| is_directory(word) || holds_several(word))
 }
@@ -267,15 +278,28 @@ pub fn is_directory(what: &str) -> bool {
         && (is_path
             || imagefs::reference(what).is_err()
             || foreign::is_project(path, &ComposeOptions::default())
+            || format::is_template(path)
             || manifests(path).iter().any(|it| text(it).is_ok_and(|it| compose::is_foreign(&it)))
             || {
                 let specs = entries(path).map(|(specs, _)| specs).unwrap_or_default();
-                specs.iter().any(|file| {
-                    let text = input::SPECS.read_text(file).ok();
-                    let table = text.and_then(|text| text.parse::<toml::Table>().ok());
-                    table.is_some_and(|table| table.contains_key("app"))
-                })
+                specs.iter().any(|file| is_spec_file(file) == Some(true))
             })
+}
+
+/// Parses what may be one spec. A much longer text is none, and its tree would take a hundred times
+/// its size.
+fn tree(text: &str) -> Option<Spanned<DeTable<'_>>> {
+    (text.len() <= 2 * Bounds::of(LEVEL).text_bytes).then(|| DeTable::parse(text).ok())?
+}
+
+/// Whether a TOML file has specs, and not the settings of another program; `None` if it is broken.
+fn is_spec_file(file: &Path) -> Option<bool> {
+    let text = input::SPECS.read_text(file).ok()?;
+    match tree(&text) {
+        Some(table) => Some(table.get_ref().get("app").is_some_and(|it| it.get_ref().is_str())),
+        None if format::names_app(&text) => Some(true),
+        None => (text.len() > Bounds::of(LEVEL).text_bytes).then_some(false),
+    }
 }
 
 /// Returns a directory's `*.toml` files, sorted, and the names of its other entries.
@@ -326,32 +350,33 @@ fn note(dir: &Path, others: &[String]) -> String {
     note
 }
 
+fn not_a_file(word: &str) -> anyhow::Error {
+    match format::is_foreign(word.as_ref(), "") {
+        true => anyhow::anyhow!("there is no file {word}"),
+        false => anyhow::anyhow!(
+            "{word} is not a spec file; if it is an image, run it separately with `quelea run {word}`"
+        ),
+    }
+}
+
 /// Expands the arguments to files, without duplicates. The directory of a Compose project stays.
 fn files(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for word in what {
         let path = Path::new(word);
         if word == "-" || !path.is_dir() {
-            ensure!(
-                is_spec(word),
-                "{word} is not a spec file; if it is an image, run it separately with `quelea run {word}`"
-            );
+            ensure!(is_spec(word), not_a_file(word));
             found.push(path.to_owned());
             continue;
         }
         let (specs, others) = entries(path)?;
         // A project's directory may have other TOML files, such as pyproject.toml.
-        let is_other = |file: &PathBuf| {
-            let table = input::SPECS.read_text(file).ok().and_then(|it| it.parse().ok());
-            table.is_some_and(|table: toml::Table| {
-                !table.get("app").is_some_and(toml::Value::is_str)
-            })
-        };
-        if specs.iter().all(is_other) && foreign::is_project(path, args) {
+        let has_no_spec = specs.iter().all(|file| is_spec_file(file) == Some(false));
+        if has_no_spec && foreign::is_project(path, args) {
             found.push(path.to_owned());
             continue;
         }
-        let manifests = if specs.iter().all(is_other) { manifests(path) } else { Vec::new() };
+        let manifests = if has_no_spec { format::plain_manifests(path)? } else { Vec::new() };
         if !manifests.is_empty() {
             found.extend(manifests);
             continue;
@@ -371,42 +396,83 @@ fn files(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Res
     Ok(found)
 }
 
+/// The files to convert: a directory that is no Compose project stands for its manifests.
+///
+/// # Errors
+/// A directory has to be rendered first.
+pub fn foreign_files(paths: &[PathBuf], args: &ComposeOptions) -> Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for path in paths {
+        let is_plain = path.is_dir() && !foreign::is_project(path, args);
+        let manifests = if is_plain { format::plain_manifests(path)? } else { Vec::new() };
+        found.extend(if manifests.is_empty() { vec![path.clone()] } else { manifests });
+    }
+    Ok(found)
+}
+
+/// Parses the specs of one file, and adds a line to `errors` for each invalid one.
+fn add_specs(
+    (name, text): (&str, &str),
+    (sources, errors): (&mut Vec<Source>, &mut Vec<String>),
+    args: &ComposeOptions,
+    reporter: &dyn Reporter,
+) -> Result<()> {
+    let parts = parts::split(text);
+    let count = sources.len() + parts.len();
+    ensure!(
+        count <= SPECS_MAX,
+        "{name}: one command takes at most {SPECS_MAX} specs, not {count}; deploy them in parts"
+    );
+    for part in parts {
+        if errors.len() >= INVALID_SPECS_MAX {
+            bail!(
+                "{}\nreading has stopped after {INVALID_SPECS_MAX} invalid specs; nothing was \
+                 submitted",
+                errors.join("\n")
+            );
+        }
+        let document = in_project(names::with_dashes(part.text.to_owned(), reporter), name, args)?;
+        match parse_part(&document, name, part.lines_before, reporter) {
+            Ok(spec) => sources.push(Source::new(name.to_owned(), document, spec)),
+            Err(error) => errors.push(format!("{error:#}")),
+        }
+    }
+    Ok(())
+}
+
 /// Reads all specs, in the order in which to submit them.
 ///
 /// # Errors
 /// A file is unreadable or invalid. All errors are reported, not only the first.
 pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Result<Change> {
     let (mut sources, mut errors, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
-    for file in files(what, args, reporter)? {
+    // A later word that is no path names a service of a Compose project.
+    let is_service = |word: &&String| {
+        !word.contains([':', '/']) && !is_spec(word) && !Path::new(word).is_dir()
+    };
+    let services = Vec::from_iter(what.iter().skip(1).filter(is_service));
+    let paths = Vec::from_iter(what.iter().filter(|it| !services.contains(it)).cloned());
+    for file in files(&paths, args, reporter)? {
         if file != Path::new("-") && file.is_dir() {
             foreign.push(file);
             continue;
         }
-        let name = file.display().to_string();
-        let text = match text(&file) {
-            Ok(text) if compose::is_foreign(&text) => {
-                foreign.push(file);
-                continue;
+        match text(&file) {
+            Ok(text) if format::is_foreign(&file, &text) => foreign.push(file),
+            Ok(text) => {
+                let name = file.display().to_string();
+                add_specs((&name, &text), (&mut sources, &mut errors), args, reporter)?;
             }
-            Ok(text) => text,
-            Err(error) => {
-                errors.push(format!("{error:#}"));
-                continue;
-            }
-        };
-        for part in parts::split(&text) {
-            let document = names::with_dashes(part.text.to_owned(), reporter);
-            let document = in_project(document, &name, args)?;
-            match parse_part(&document, &name, part.lines_before, reporter) {
-                Ok(spec) => sources.push(Source::new(name.clone(), document, spec)),
-                Err(error) => errors.push(format!("{error:#}")),
-            }
+            Err(error) => errors.push(format!("{error:#}")),
         }
     }
-    let stack = match foreign.is_empty() {
+    let mut stack = match foreign.is_empty() {
         true => None,
         false => Some(foreign::convert(&foreign, args).map_err(|it| unconverted(&it, &errors))?),
     };
+    let objects = stack.iter().flat_map(|stack| &stack.objects).rev();
+    let origins =
+        BTreeMap::from_iter(objects.map(|it| ((&it.namespace, it.app.as_ref()), &it.file)));
     let is_compose = stack.as_ref().is_some_and(|stack| stack.is_compose);
     for (stack, app) in
         stack.iter().flat_map(|stack| stack.apps.iter().map(move |app| (stack, app)))
@@ -417,11 +483,8 @@ pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -
         let (own_secrets, pull_policies) =
             (stack::secrets_of(&spec, stack), stack.pull_policies.clone());
         let source = Source::new(name, document, spec);
-        let object = stack
-            .objects
-            .iter()
-            .find(|it| it.namespace == app.namespace && it.app.as_ref() == Some(&app.name));
-        let file = object.map(|it| it.file.display().to_string()).unwrap_or_default();
+        let origin = origins.get(&(&app.namespace, Some(&app.name)));
+        let file = origin.map(|file| file.display().to_string()).unwrap_or_default();
         sources.push(Source {
             file,
             is_converted: true,
@@ -443,6 +506,11 @@ pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -
     }
     if !errors.is_empty() {
         bail!("{}; nothing was submitted", errors.join("\n"));
+    }
+    match (services.first(), stack.as_mut().filter(|it| it.is_compose)) {
+        (Some(_), Some(stack)) => services::select(stack, &mut sources, &services)?,
+        (Some(word), None) => return Err(not_a_file(word)),
+        (None, _) => {}
     }
     Ok(Change { sources: in_order(sources), stack, ..Change::default() })
 }
@@ -494,7 +562,7 @@ fn text(file: &Path) -> Result<String> {
     };
     let text = compose::decode(bytes).with_context(cannot)?;
     match input::SPECS.check(text.len() as u64) {
-        Err(error) if !compose::is_foreign(&text) => {
+        Err(error) if !format::is_foreign(file, &text) => {
             bail!("{}: {error}; split it into several files", cannot())
         }
         _ => Ok(text),
@@ -539,7 +607,7 @@ fn parse_part(
         let count = diagnostics.len();
         for mut diagnostic in diagnostics {
             diagnostic.line += lines_before;
-            reporter.note(&format!("{diagnostic}\n"));
+            reporter.note(&format!("{}\n", excerpt::excerpt(diagnostic)));
         }
         let errors = if count == 1 { "error" } else { "errors" };
         anyhow::anyhow!("{name}: {count} {errors}")
@@ -671,6 +739,34 @@ mod tests {
         let apps: Vec<String> = change.sources.iter().map(Source::app).collect();
         assert_eq!(apps, ["default/first", "default/last", "default/pod"]);
         std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_spec_past_a_limit_is_refused_with_that_limit_and_in_few_words() {
+        #[derive(Default)]
+        struct Notes(Mutex<String>);
+        impl Reporter for Notes {
+            fn note(&self, text: &str) {
+                self.0.lock().unwrap().push_str(text);
+            }
+        }
+        let labels = String::from_iter((0..100_000).map(|n| format!("l{n} = 'x', ")));
+        let unknown = String::from_iter((0..6_000).map(|n| format!("k{n} = 1,")));
+        for (text, limit) in [
+            ("app = 'a'\n---\n".repeat(20_000), "at most 10000 specs, not 20000"),
+            ("app = 1\n---\n".repeat(5_000), "stopped after 20 invalid specs"),
+            (format!("labels = {{ {labels} }}\n{}", spec("a", "")), "at most 65536 are allowed"),
+            (spec("a", &format!("labels = {}", "[".repeat(50_000))), "more than 80 levels"),
+            (spec("a", &format!("a{} = 1", ".a".repeat(20_000))), "more than 80 levels"),
+            (spec("a", &format!("place = {{ {unknown} }}")), "50 errors"),
+            (spec(&"a".repeat(60_000), ""), "1 to 63 characters"),
+        ] {
+            let (dir, notes) = (dir("limits", &[("a.toml", text)]), Notes::default());
+            let error = change(&[dir.display().to_string()], &ComposeOptions::default(), &notes);
+            let said = format!("{:#}{}", error.unwrap_err(), notes.0.lock().unwrap());
+            assert!(said.contains(limit) && said.len() < 40_000, "{limit}: {said:.2000}");
+            std::fs::remove_dir_all(dir).unwrap();
+        }
     }
 
     #[test]

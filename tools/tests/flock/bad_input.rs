@@ -71,6 +71,7 @@ fn exec_passes_code_output_and_input_and_says_what_is_missing() {
     flock.ok(&["run", &spec]);
     let said = flock.say(&["exec", "hello.0", "--", "/nope"]);
     refused(&said, &["no program \"/nope\" in the image"]);
+    assert!(!said.err.contains("`command`"), "that is a key of the spec: {said:?}");
     assert_eq!(said.code, 127, "as shells have it: {said:?}");
     let said = flock.say(&["exec", "hello.0", "--", "/run/quelea/peers.json"]);
     refused(&said, &["not executable"]);

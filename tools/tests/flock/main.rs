@@ -68,6 +68,7 @@ mod sessions;
 mod several;
 mod shared_limits;
 mod sites;
+mod sizes;
 mod source_objects;
 mod support;
 mod sync;

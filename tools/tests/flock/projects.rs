@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Flock, eventually, within};
+use crate::support::{CommandOutput, Flock, eventually, within};
 
 fn sh(flock: &Flock, pod: &str, script: &str) -> String {
     flock.ok(&["exec", pod, "--", "/bin/sh", "-c", script])
@@ -239,4 +239,60 @@ fn a_one_off_command_repairs_a_crashing_service_and_files_are_copied() {
         let said = flock.say(&["cp", from, to]);
         assert!(said.code == 1 && said.err.contains(cause), "{from} {to}: {}", said.err);
     }
+}
+
+#[test]
+fn the_names_of_a_compose_file_work_in_its_directory() {
+    let flock = flock("own-names");
+    let dir = flock.dir.join("My_Notes");
+    std::fs::create_dir(&dir).unwrap();
+    let text = format!(
+        "services:\n  my_db: {{ image: tools, command: /bin/hello, volumes: ['db_data:/data'], \
+         secrets: [db_key], {QUICK} }}\n  web: {{ image: tools, command: /bin/hello, {QUICK} }}\n\
+         volumes: {{ db_data: }}\nsecrets: {{ db_key: {{ file: key }} }}\n"
+    );
+    flock.file("My_Notes/compose.yaml", &text);
+    let dump = flock.file("My_Notes/key", "word\n");
+    let command = |line: &str| {
+        let mut command = flock.command(&Vec::from_iter(line.split(' ')));
+        command.current_dir(&dir);
+        command
+    };
+    let say = |line: &str| CommandOutput::from(command(line).output().unwrap());
+    let check = |line: &str, code: i32, words: &str| {
+        let said = say(line);
+        assert!(said.code == code && (said.out.clone() + &said.err).contains(words), "{line}: {said:?}");
+    };
+    check("run compose.yaml my_db", 0, "my-notes/my-db");
+    check("ps web", 1, "no app my-notes/web");
+    check("run compose.yaml web --remove-orphans", 0, "my-notes/web");
+    for (line, words) in [
+        ("logs my_notes", "my-db"),
+        ("logs My_Notes/my_db", ""),
+        ("ps -n my_notes", "my-db"),
+        ("why my_db", "my-db"),
+        ("app history my_notes", "web"),
+        ("volume inspect db_data", "my-notes/db--data"),
+        ("volume inspect my_db.0", "my-notes/db--data"),
+        ("secret get db_key", "word"),
+        ("secret get my_notes/db_key", "word"),
+        ("exec my_db.0 /bin/cat /run/secrets/db_key", "word"),
+    ] {
+        check(line, 0, words);
+    }
+    check("logs my_dbb", 1, "my-notes has no app my-dbb, only my-db, web");
+    // A directory never chooses what is deleted.
+    check("volume rm db_data", 1, "this directory's is my-notes/db_data");
+    check("rm web", 1, "this directory's is my-notes/web");
+
+    // A redirected file reaches the command, and a script that reads it loses nothing.
+    let mut file = std::fs::File::open(dump).unwrap();
+    let cat = |file: &std::fs::File| {
+        let output = command("exec web /bin/cat").stdin(file.try_clone().unwrap()).output();
+        CommandOutput::from(output.unwrap())
+    };
+    assert_eq!(cat(&file).out, "word\n");
+    std::io::Read::read_exact(&mut file, &mut [0]).unwrap();
+    let said = cat(&file);
+    assert!(said.out.is_empty() && said.err.contains("pass -i"), "{said:?}");
 }

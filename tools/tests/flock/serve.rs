@@ -2,6 +2,7 @@
 
 mod access;
 mod service;
+mod uploads;
 
 use serde_json::json;
 

@@ -121,6 +121,18 @@ fn load() -> Result<()> {
     })
 }
 
+fn uploads() -> Result<()> {
+    on_link(|flock| {
+        let service = Service::start(flock)?;
+        let tokens = (0..=8).map(|number| token(flock, &format!("client{number}")));
+        let tokens = tokens.collect::<Result<Vec<_>>>()?.join(" ");
+        let mut script = Command::new("python3");
+        script.arg(run::root().join("tools/xtask/src/serve/uploads.py"));
+        script.args([&service.url, &service.child.id().to_string()]).env("no_proxy", "*");
+        run::check(script.env("TOKENS", tokens))
+    })
+}
+
 fn browser() -> Result<()> {
     let modules = dashboard::browser_packages()?;
     on_link(|flock| {
@@ -134,5 +146,6 @@ fn browser() -> Result<()> {
 pub(crate) fn stage(run: &mut Run) -> Result<()> {
     run.check("browser", browser)?;
     run.check("schema", schema)?;
-    run.check("load", load)
+    run.check("load", load)?;
+    run.check("uploads", uploads)
 }

@@ -47,6 +47,14 @@ pub(super) fn start_failure_event(
     Event::ContainerStartFailed { container, error, retry_in_ms }
 }
 
+/// As [`step_message`], for a program that a client has named, and not the spec.
+pub(super) fn exec_message(step: Step, errno: i32, text: &str) -> String {
+    match ExecFault::of(step, errno, text) {
+        Some(ExecFault::NotFound) => format!("{text}; `quelea pod debug` brings other programs"),
+        _ => step_message(step, errno, text),
+    }
+}
+
 /// The step that failed, the cause, and advice.
 pub(super) fn step_message(step: Step, errno: i32, text: &str) -> String {
     let hint = match (ExecFault::of(step, errno, text), step) {

@@ -8,7 +8,7 @@ use containers::shim::{ConnectId, Event as ShimEvent, ExecId, ExecSpec, Exit};
 use tokio::sync::{mpsc, oneshot};
 
 use super::LocalPods;
-use super::exits::{not_started_code, step_message};
+use super::exits::{exec_message, not_started_code};
 use crate::node::{Error, reply};
 
 /// An exec has at most two events: its terminal and its end.
@@ -89,7 +89,7 @@ impl Sessions {
             ShimEvent::ExecExited { exec, exit } => self.exec_event(exec, ExecEvent::Exited(exit)),
             ShimEvent::ExecFailed { exec, step, errno, text } => {
                 let (reason, code) =
-                    (step_message(step, errno, &text), not_started_code(step, errno, &text));
+                    (exec_message(step, errno, &text), not_started_code(step, errno, &text));
                 self.exec_event(exec, ExecEvent::Failed { reason, code });
             }
             ShimEvent::Attached { container, input, output, errors, terminal } => {

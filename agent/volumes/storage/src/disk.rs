@@ -467,6 +467,16 @@ pub fn used_bytes(dir: &Path) -> io::Result<u64> {
 mod tests {
     use super::*;
 
+    #[test]
+    fn scratch_volumes_share_no_quota_and_keep_the_ids_of_release_0_5() {
+        let (slots, count) = ([0, 1, 2, 65_535], sched::spec::VOLUMES_MAX);
+        let of_pod = |slot| (0..count).map(move |at| scratch_quota(slot, at, 1).project);
+        let ids = compact::BTreeSet::from_iter(slots.into_iter().flat_map(of_pod));
+        assert_eq!(ids.len(), slots.len() * count);
+        assert!(ids.iter().all(|id| (PROJECT_SCRATCH..PROJECT_VOLUMES).contains(id)));
+        assert_eq!(scratch_quota(2, 15, 1).project, 0x5200_002f);
+    }
+
     struct TempDir(PathBuf);
 
     impl TempDir {

@@ -8,7 +8,7 @@ use sched::spec::units::show_size;
 use serde_json::json;
 
 use crate::cli::Convert;
-use crate::ops::specs::foreign;
+use crate::ops::specs::{self, foreign};
 use crate::output::{self, Format};
 use crate::redact;
 
@@ -16,7 +16,7 @@ use crate::redact;
 pub(crate) fn convert(format: Format, args: &Convert) -> Result<()> {
     let options =
         foreign::ComposeOptions { is_offline: true, is_final: true, ..(&args.translation).into() };
-    let converted = foreign::convert(&args.files, &options)?;
+    let converted = foreign::convert(&specs::foreign_files(&args.files, &options)?, &options)?;
     match format {
         Format::Json => output::json(&to_json(&converted))?,
         Format::Name => {

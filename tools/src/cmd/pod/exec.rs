@@ -32,14 +32,27 @@ const INTERRUPT_GRACE: Duration = Duration::from_secs(5);
 /// Runs a command and returns its exit code.
 pub(crate) async fn exec(context: &Context, args: &cli::Exec) -> Result<ExitCode> {
     let (endpoint, pod) = context.find_pod(&args.pod).await?;
-    // `docker compose exec` passes its input on without being asked.
-    let is_file = std::fs::metadata("/dev/stdin").is_ok_and(|it| it.is_file() && it.len() > 0);
-    if is_file && !args.process.stdin {
+    let stdin = args.process.stdin || takes_redirection(context, args.process.tty);
+    let request = request(&args.process, args.container.clone(), args.argv.clone())?;
+    let exit = run(endpoint, &pod, &request, stdin).await?;
+    Ok(session::finish(exit, &args.argv, &pod).into())
+}
+
+/// Whether to pass standard input on without `-i`, as `docker compose exec` does. Nothing may be
+/// taken from a script's own input, so this is only for an unread file, which is opened again.
+fn takes_redirection(context: &Context, has_terminal: bool) -> bool {
+    let stdin = std::io::stdin();
+    if stdin.is_terminal() || !rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0) {
+        return false;
+    }
+    let is_taken = !has_terminal
+        && rustix::fs::tell(&stdin) == Ok(0)
+        && std::fs::File::open("/proc/self/fd/0")
+            .is_ok_and(|file| nix::unistd::dup2_stdin(file).is_ok());
+    if !is_taken {
         context.reporter().warn("the command gets no standard input; pass -i for that");
     }
-    let request = request(&args.process, args.container.clone(), args.argv.clone())?;
-    let exit = run(endpoint, &pod, &request, args.process.stdin).await?;
-    Ok(session::finish(exit, &args.argv, &pod).into())
+    is_taken
 }
 
 /// Runs a command in a pod of its own and returns its exit code.
@@ -53,9 +66,10 @@ pub(crate) async fn run_once(context: &Context, args: &cli::RunOnce) -> Result<E
         run_once::create_with_consent(context, &wanted, &args.force).await?,
         Duration::from_secs(args.timeout),
     );
+    let stdin = args.process.stdin || takes_redirection(context, args.process.tty);
     let code = interruptible(async {
         let (pod, _lease) = run_once::pod(context, &job, timeout).await?;
-        let exit = run(context.reach(&pod.node).await?, &pod, &request, args.process.stdin).await?;
+        let exit = run(context.reach(&pod.node).await?, &pod, &request, stdin).await?;
         Ok(session::finish(exit, &args.argv, &pod).into())
     });
     let code = tokio::select! {

@@ -274,6 +274,14 @@ fn difference(before: &Submission, now: &Submission) -> (String, Vec<Change>, St
     };
     // A changed image name is more informative than a changed digest.
     let images = images.filter(|_| !changes.iter().any(Change::is_image));
+    // A deployment stops an app only to change its volumes, such as the copy of a directory.
+    let is_one_release = now.release != 0 && now.release == before.release;
+    let stopped = match stopped {
+        Some("started") if is_one_release && now.revision > 0 && change == "started" => {
+            Some("restarted with new files in a volume")
+        }
+        other => other,
+    };
     let rest = [stopped, paused, restarted, images].into_iter().flatten().map(str::to_owned);
     let description = rest.chain(keys).collect::<Vec<_>>().join(", ");
     (change, exact_changes(&before.document, &now.document).unwrap_or_default(), description)

@@ -14,6 +14,10 @@ const NAMED_MAX: usize = 3;
 /// Binding a lower port on the operator's machine needs privileges.
 const UNPRIVILEGED_PORT_MIN: u16 = 1024;
 
+/// The usual ports of databases and queues.
+const NOT_HTTP: [u16; 15] =
+    [1433, 1521, 1883, 2181, 3306, 4222, 5432, 5671, 5672, 6379, 8883, 9042, 9092, 11211, 27017];
+
 /// Reports the addresses of a running app; nothing if the node does not answer.
 pub async fn report(context: &Context, spec: &Spec) {
     let context = &context.after_failover();
@@ -85,10 +89,10 @@ fn is_on_localhost(publish: &Publish, open: &[String]) -> bool {
 fn local_url(&Publish { port, to, tcp, .. }: &Publish) -> String {
     match to {
         _ if !tcp => format!("localhost:{port}/udp"),
-        22 | 25 | 53 | 1883 | 3306 | 5432 | 5672 | 6379 | 9092 | 27017 => {
-            format!("localhost:{port}")
-        }
         443 | 8443 => format!("https://localhost:{port}"),
+        // Nearly all privileged ports belong to other protocols.
+        ..80 | 100..UNPRIVILEGED_PORT_MIN => format!("localhost:{port}"),
+        _ if NOT_HTTP.contains(&to) => format!("localhost:{port}"),
         _ => format!("http://localhost:{port}"),
     }
 }
@@ -171,6 +175,19 @@ fn hosts(publish: &Publish, nodes: &[Node]) -> (String, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_port_that_may_speak_http_gets_a_url() {
+        let scheme = |to: u16| {
+            let text = format!(
+                "app = 'a'\npublish = [{{ port = 2000, to = {to} }}]\n\
+                 container = [{{ name = 'c', image = 'i' }}]"
+            );
+            local_url(&Spec::parse(&text, "").unwrap().publish[0]).replace("localhost:2000", "")
+        };
+        assert_eq!([80, 3000, 443].map(scheme), ["http://", "http://", "https://"]);
+        assert_eq!([25, 143, 465, 993, 5432].map(scheme), [""; 5]);
+    }
 
     fn describe(more: &str, dev: bool) -> String {
         let node = |n: u8, role: &str| Node {

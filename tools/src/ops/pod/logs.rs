@@ -111,10 +111,7 @@ pub async fn logs(context: &Context, args: &Query, sink: &mut Sink<'_>) -> Resul
         }
     }
     if pods.is_empty() {
-        let (namespace, name) = split_namespace(&args.pod);
-        return Err(missing(format!(
-            "no replica {namespace}/{name}, or it is still starting; see `quelea ps`"
-        )));
+        return Err(context.no_replica(&args.pod).await);
     }
     let (mut sources, mut unreachable) = (Vec::new(), Ok(()));
     for pod in &pods {

@@ -125,6 +125,9 @@ fn request(files: &[PathBuf], args: &ComposeOptions) -> Result<Request> {
 /// # Errors
 /// A file is invalid; the error says where.
 pub fn convert(files: &[PathBuf], args: &ComposeOptions) -> Result<Conversion> {
+    if !args.is_removal {
+        super::format::check_files(files)?;
+    }
     let converted = match &args.checkout {
         _ if args.is_removal => convert_stored(args.stored.clone(), args)?,
         Some(checkout) => checkout.convert(request(files, args)?)?,

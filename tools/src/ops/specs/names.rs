@@ -1,15 +1,15 @@
 //! The name in a spec: underscores, which Compose allows (`shop_db`), and the namespace.
 
 use anyhow::Result;
-use toml::de::DeTable;
 
 use super::foreign::ComposeOptions;
+use super::tree;
 use crate::ops::report::Reporter;
 
 /// Replaces underscores in the app's name with dashes, because it is part of host names. DNS
 /// resolves both forms.
 pub(super) fn with_dashes(mut document: String, reporter: &dyn Reporter) -> String {
-    let Ok(table) = DeTable::parse(&document) else { return document };
+    let Some(table) = tree(&document) else { return document };
     let Some(app) = table.get_ref().get("app").filter(|app| app.get_ref().is_str()) else {
         return document;
     };
@@ -29,7 +29,7 @@ pub(super) fn with_dashes(mut document: String, reporter: &dyn Reporter) -> Stri
 /// # Errors
 /// It names another one.
 pub fn in_project(mut document: String, file: &str, args: &ComposeOptions) -> Result<String> {
-    let (Some(project), Ok(table)) = (args.namespace(), DeTable::parse(&document)) else {
+    let (Some(project), Some(table)) = (args.namespace(), tree(&document)) else {
         return Ok(document);
     };
     let app = table

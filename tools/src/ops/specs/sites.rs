@@ -15,7 +15,7 @@ pub type Counts = (Vec<(String, u32)>, Range<usize>);
 
 /// Reads `sites`; `None` if the spec has no such key.
 pub fn counts(document: &str) -> Result<Option<Counts>> {
-    let Ok(top) = DeTable::parse(document) else { return Ok(None) };
+    let Some(top) = super::tree(document) else { return Ok(None) };
     let top = top.get_ref();
     let Some((key, value)) = top.get_key_value(KEY).filter(|_| top.contains_key("app")) else {
         return Ok(None);

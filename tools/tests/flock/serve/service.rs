@@ -44,6 +44,13 @@ impl Service {
         Self { url: line.split(' ').nth(1).expect("it has not started").to_owned(), child }
     }
 
+    /// The processes of its uploads.
+    pub(super) fn children(&self) -> Vec<i32> {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
+        let lists = threads.flatten().flat_map(|it| std::fs::read_to_string(it.path().join("children")));
+        String::from_iter(lists).split_whitespace().map(|pid| pid.parse().unwrap()).collect()
+    }
+
     pub(super) fn client<'a>(&'a self, token: &'a str) -> Client<'a> {
         Client { url: &self.url, token }
     }

@@ -80,6 +80,9 @@ fn backup(BackupItem { good_ms, state, .. }: &BackupItem) -> String {
 fn note(volume: &Volume) -> String {
     if volume.note.is_empty() {
         volume.fault.clone()
+    } else if let Some(kept) = volume.kept.as_ref().filter(|_| state(volume) == "superseded") {
+        let (note, node) = (&volume.note, &volume.node);
+        format!("{note}; `quelea volume prune {} --on {node} --kept {kept}` deletes it", name(volume))
     } else {
         volume.note.trim_start_matches("diverged: ").into()
     }

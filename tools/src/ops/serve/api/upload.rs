@@ -85,7 +85,7 @@ impl Upload {
         }
         let is_object =
             |line: &str| line.trim_start_matches([' ', '"', '\u{feff}']).starts_with("apiVersion");
-        let name = match compose::is_foreign(&text) {
+        let name = match specs::format::is_foreign(Path::new("-"), &text) {
             true if text.lines().any(is_object) => "manifests.yaml",
             true => "compose.yaml",
             false => "apps.toml",
