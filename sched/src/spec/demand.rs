@@ -484,13 +484,21 @@ mod tests {
             ("@tmpfs = [", "{ path = '/t#' }", "]", 32),
             ("@secrets = [", "{ name = 's#' }", "]", 32),
             ("@configs = [", "{ name = 'c#' }", "]", 32),
-            ("volume = [{ name = 'v', kind = 'empty' }]\n@mounts = [", "{ volume = 'v', path = '/#' }", "]", 32),
+            (
+                "volume = [{ name = 'v', kind = 'empty' }]\n@mounts = [",
+                "{ volume = 'v', path = '/#' }",
+                "]",
+                32,
+            ),
         ] {
             let needs_level = |count: usize| {
                 let list = Vec::from_iter((0..count).map(|n| entry.replace('#', &n.to_string())));
                 let text = format!("app = 'a'\n{before}{}{after}", list.join(","));
                 let text = text.replace('@', "[[container]]\nname = 'c'\nimage = 'i'\n");
-                Spec::parse(&text, "").expect(entry).demands().contains(&Demand::Pods(LONG_LISTS_LEVEL))
+                Spec::parse(&text, "")
+                    .expect(entry)
+                    .demands()
+                    .contains(&Demand::Pods(LONG_LISTS_LEVEL))
             };
             assert_eq!([old_max, old_max + 1].map(needs_level), [false, true], "{entry}");
         }

@@ -164,7 +164,8 @@ pub(super) async fn apply(
     {
         bail!("-n does not apply to this command; give --namespace after it");
     }
-    let scope = global.scope.clone().or_else(namespace::default).map(|it| namespace::as_stored(&it));
+    let scope =
+        global.scope.clone().or_else(namespace::default).map(|it| namespace::as_stored(&it));
     scope.as_deref().map(namespace::check).transpose()?;
     context.namespace = scope.clone().filter(|_| !global.all_namespaces);
     if let Some(scope) = &scope {

@@ -447,9 +447,8 @@ fn add_specs(
 pub fn change(what: &[String], args: &ComposeOptions, reporter: &dyn Reporter) -> Result<Change> {
     let (mut sources, mut errors, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
     // A later word that is no path names a service of a Compose project.
-    let is_service = |word: &&String| {
-        !word.contains([':', '/']) && !is_spec(word) && !Path::new(word).is_dir()
-    };
+    let is_service =
+        |word: &&String| !word.contains([':', '/']) && !is_spec(word) && !Path::new(word).is_dir();
     let services = Vec::from_iter(what.iter().skip(1).filter(is_service));
     let paths = Vec::from_iter(what.iter().filter(|it| !services.contains(it)).cloned());
     for file in files(&paths, args, reporter)? {

@@ -261,7 +261,10 @@ fn the_names_of_a_compose_file_work_in_its_directory() {
     let say = |line: &str| CommandOutput::from(command(line).output().unwrap());
     let check = |line: &str, code: i32, words: &str| {
         let said = say(line);
-        assert!(said.code == code && (said.out.clone() + &said.err).contains(words), "{line}: {said:?}");
+        assert!(
+            said.code == code && (said.out.clone() + &said.err).contains(words),
+            "{line}: {said:?}"
+        );
     };
     check("run compose.yaml my_db", 0, "my-notes/my-db");
     check("ps web", 1, "no app my-notes/web");

@@ -15,7 +15,9 @@ fn sh(flock: &Flock, pod: &str, script: &str) -> String {
 
 /// A script that prints the number of files which match, and have this line.
 fn count(pattern: &str, line: &str) -> String {
-    format!("n=0; for f in {pattern}; do read l <$f; [ \"$l\" = {line} ] && n=$((n+1)); done; echo $n")
+    format!(
+        "n=0; for f in {pattern}; do read l <$f; [ \"$l\" = {line} ] && n=$((n+1)); done; echo $n"
+    )
 }
 
 #[test]
@@ -43,7 +45,10 @@ fn a_pod_runs_with_the_most_volumes_mounts_and_values() {
     assert_eq!(sh(&flock, "full", &script), expected);
 
     let more = text.replace("configs = [", "configs = [{name='c'},");
-    flock.refuses(&format!("plan {}", flock.file("more.toml", &more)), "at most 512 configs, not 513");
+    flock.refuses(
+        &format!("plan {}", flock.file("more.toml", &more)),
+        "at most 512 configs, not 513",
+    );
 }
 
 #[test]
@@ -117,9 +122,9 @@ fn a_service_has_the_most_volumes_or_mounted_directories() {
     let flock = Flock::up("sizes-volumes", 2);
     flock.import_tools();
     for n in 0..VOLUMES_MAX {
-        std::fs::create_dir_all(flock.dir.join(format!("shop/d{n}/sub"))).unwrap();
-        flock.file(&format!("shop/d{n}/sub/f"), "x\n");
-        std::fs::write(flock.dir.join(format!("shop/d{n}/binary")), [n as u8; 1 << 16]).unwrap();
+        // With so many files, each directory becomes an image.
+        std::fs::create_dir_all(flock.dir.join(format!("shop/d{n}"))).unwrap();
+        (0..20).for_each(|file| drop(flock.file(&format!("shop/d{n}/f{file}"), "x\n")));
     }
     let service = "image: tools, command: /bin/hello, deploy: { update_config: { monitor: 1s } }";
     let text = format!(
@@ -130,7 +135,7 @@ fn a_service_has_the_most_volumes_or_mounted_directories() {
         list(VOLUMES_MAX, |n| format!("v{n}: {{}}")),
     );
     flock.ok(&["run", &flock.file("shop/compose.yaml", &text), "--timeout", "300"]);
-    assert_eq!(sh(&flock, "shop/site", &count("/d/*/sub/f", "x")), VOLUMES_MAX.to_string());
+    assert_eq!(sh(&flock, "shop/site", &count("/d/*/f0", "x")), VOLUMES_MAX.to_string());
     sh(&flock, "shop/data", "for d in /v/*; do echo x >$d/f; done");
     let from = flock.json(&["ps", "shop/data"])["pods"][0]["node"].clone();
     flock.line(&format!("volume move shop/v0 --to {}", if from == "n1" { "n2" } else { "n1" }));

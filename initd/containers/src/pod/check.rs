@@ -1,8 +1,8 @@
 //! Validates a pod spec without starting anything.
 
 use super::{
-    BINDS_MAX, CONTAINERS_MAX, Check, ContainerSpec, EDITS_MAX, Kind, MOUNTS_MAX, PodSpec, Probe, Resources,
-    Root, STRINGS_MAX, Seccomp, VOLUMES_MAX, is_name,
+    BINDS_MAX, CONTAINERS_MAX, Check, ContainerSpec, EDITS_MAX, Kind, MOUNTS_MAX, PodSpec, Probe,
+    Resources, Root, STRINGS_MAX, Seccomp, VOLUMES_MAX, is_name,
 };
 use crate::error::{Error, Result};
 use crate::seccomp;

@@ -33,7 +33,9 @@ impl Lookup {
             Command::Rm(_) => (Kind::App, true),
             Command::Secret(action) => (Kind::Secret, !matches!(action, Secret::Get { .. })),
             Command::Config(action) => (Kind::Config, !matches!(action, Config::Get { .. })),
-            Command::Volume(Create(_) | Rm { .. } | Prune { .. } | Class(_)) => (Kind::Volume, true),
+            Command::Volume(Create(_) | Rm { .. } | Prune { .. } | Class(_)) => {
+                (Kind::Volume, true)
+            }
             Command::Volume(_) | Command::Backup(_) => (Kind::Volume, false),
             _ => (Kind::App, false),
         };

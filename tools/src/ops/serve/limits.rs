@@ -128,7 +128,8 @@ impl Limits {
     /// Waits for the client's own earlier changes. It comes before any other queue, so that one
     /// client has at most one place in that of a project, and half of the service's.
     pub(super) async fn share(&self, client: &str, project: &str) -> Result<[Permit; 2], Problem> {
-        let in_project = self.wait(Queue::ClientInProject(client.into(), project.into()), 1).await?;
+        let in_project =
+            self.wait(Queue::ClientInProject(client.into(), project.into()), 1).await?;
         Ok([in_project, self.wait(Queue::Client(client.into()), 1).await?])
     }
 

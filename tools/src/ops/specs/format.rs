@@ -77,9 +77,9 @@ pub(super) fn is_template(dir: &Path) -> bool {
 fn only_lists(text: &str, files: &[PathBuf]) -> bool {
     let is_head = |line: &&str| line.starts_with("apiVersion:") || line.starts_with("kind:");
     let lines = content_lines(text).filter(|line| !is_head(line));
-    let words = lines.flat_map(|it| it.split(" #").take(1)).flat_map(|it| {
-        it.split(|c: char| c.is_whitespace() || "[],\"'".contains(c))
-    });
+    let words = lines
+        .flat_map(|it| it.split(" #").take(1))
+        .flat_map(|it| it.split(|c: char| c.is_whitespace() || "[],\"'".contains(c)));
     let words = words.filter(|it| !matches!(*it, "" | "-")).map(|it| it.trim_start_matches("./"));
     let names = files.iter().filter_map(|file| file.file_name()?.to_str());
     BTreeSet::from_iter(words) == BTreeSet::from_iter(names.chain(["resources:"]))

@@ -24,7 +24,8 @@ pub(super) fn select(
             "the service {typed} is in a disabled profile; enable that with --profile"
         );
         // Services that share a pod are its containers.
-        let has = |spec: &&&Spec| spec.app == name || spec.containers.iter().any(|c| c.name == name);
+        let has =
+            |spec: &&&Spec| spec.app == name || spec.containers.iter().any(|c| c.name == name);
         let Some(spec) = all.iter().find(has) else {
             let known = Vec::from_iter(all.iter().map(|spec| spec.app.as_str())).join(", ");
             anyhow::bail!(

@@ -47,7 +47,8 @@ impl Service {
     /// The processes of its uploads.
     pub(super) fn children(&self) -> Vec<i32> {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
-        let lists = threads.flatten().flat_map(|it| std::fs::read_to_string(it.path().join("children")));
+        let lists =
+            threads.flatten().flat_map(|it| std::fs::read_to_string(it.path().join("children")));
         String::from_iter(lists).split_whitespace().map(|pid| pid.parse().unwrap()).collect()
     }
 

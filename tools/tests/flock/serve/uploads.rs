@@ -17,7 +17,7 @@ fn begin(service: &Service, token: &str, part: &str, length: usize) -> TcpStream
     let mut stream = TcpStream::connect(service.url.trim_start_matches("http://")).unwrap();
     let head = format!(
         "POST /api/v1/projects/shop/deploy HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\
-         Authorization: Bearer {token}\r\n\r\n"
+         Content-Type: application/json\r\nAuthorization: Bearer {token}\r\n\r\n"
     );
     stream.write_all((head + part).as_bytes()).unwrap();
     stream
@@ -31,11 +31,13 @@ fn an_upload_is_limited_holds_no_turn_and_ends_with_its_client() {
     let test = || {
         let service = Service::start(&flock);
         let api = service.client(&ann);
-        // Its copies take more than the small limit.
-        let large = compose(1, &format!("# {}\n", "x".repeat(1000)).repeat(8000));
+        // Each profile takes at least 24 bytes, and the list is copied several times.
+        let with_profiles = |count| json!({ "files": { "compose.yaml": compose(2, "") }, "profiles": vec!["a"; count] });
+        let (large, too_large) = (with_profiles(300_000), with_profiles(2_000_000));
 
-        let _slow = begin(&service, &bob, "services:", 1000);
-        let endless = begin(&service, &eve, &large, large.len());
+        let _slow = begin(&service, &bob, "{", 1000);
+        let text = too_large.to_string();
+        let endless = begin(&service, &eve, &text, text.len());
         let mut stopped = None;
         eventually("the upload has its large limit", || {
             let has_it = |pid: &i32| {
@@ -51,10 +53,8 @@ fn an_upload_is_limited_holds_no_turn_and_ends_with_its_client() {
         drop(endless);
         eventually("the process has ended", || !Path::new(&process).exists());
 
-        assert_eq!(api.send("POST shop/plan", &[], &large).expect(200)["apps"][0]["name"], "web");
-        let files = json!({ "compose.yaml": compose(2, "") });
-        let costly = json!({ "files": files, "profiles": vec!["a"; 2_000_000] });
-        let refusal = api.json("POST shop/deploy", &costly);
+        assert_eq!(api.json("POST shop/plan", &large).expect(200)["apps"][0]["name"], "web");
+        let refusal = api.json("POST shop/deploy", &too_large);
         assert!(refusal.expect(413)["message"].as_str().unwrap().contains("256 MiB of memory"));
         assert_eq!(api.get("shop").expect(200)["revision"], 1);
 

@@ -82,7 +82,10 @@ fn note(volume: &Volume) -> String {
         volume.fault.clone()
     } else if let Some(kept) = volume.kept.as_ref().filter(|_| state(volume) == "superseded") {
         let (note, node) = (&volume.note, &volume.node);
-        format!("{note}; `quelea volume prune {} --on {node} --kept {kept}` deletes it", name(volume))
+        format!(
+            "{note}; `quelea volume prune {} --on {node} --kept {kept}` deletes it",
+            name(volume)
+        )
     } else {
         volume.note.trim_start_matches("diverged: ").into()
     }

@@ -91,7 +91,7 @@ impl Head {
 #[derive(Default)]
 pub(super) struct Places {
     /// Of its client, and of its body.
-    pub(super) share: Vec<Permit>,
+    pub(super) _share: Vec<Permit>,
     /// While a change has its turn, it goes on whatever happens to its client.
     pub(super) turn: Option<[Permit; 2]>,
 }

@@ -32,8 +32,7 @@ fn query_parameter((name, schema): (&String, &Value)) -> Value {
 }
 
 fn header_parameters(route: &Route) -> Vec<Value> {
-    let is_of_apps =
-        route.need == Permission::Deploy && !route.path.contains("/configs");
+    let is_of_apps = route.need == Permission::Deploy && !route.path.contains("/configs");
     let revision = json!({
         "name": "If-Match", "in": "header",
         "description": "Fail with 412 unless the project is at this revision; \"0\" for a new one.",

@@ -137,7 +137,8 @@ pub(super) async fn preview(
             return Err(upload::refusal(error));
         }
         force.extend(new.iter().map(|it| it.word.to_owned()));
-        let hazard = |it: &failure::Hazard| Hazard { message: transcript.plain(&it.text), ..it.into() };
+        let hazard =
+            |it: &failure::Hazard| Hazard { message: transcript.plain(&it.text), ..it.into() };
         hazards.extend(new.into_iter().map(hazard));
     };
     let problems =

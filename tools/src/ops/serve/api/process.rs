@@ -192,7 +192,8 @@ impl Job<'_> {
             Some(limit) => return Ok(End::Exceeded(limit)),
             None => "nothing was submitted",
         };
-        let message = format!("internal error: the upload's process has ended ({status}); {effect}");
+        let message =
+            format!("internal error: the upload's process has ended ({status}); {effect}");
         Err(Problem::new(Reason::Internal, message).into())
     }
 }

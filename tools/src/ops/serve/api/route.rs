@@ -251,7 +251,7 @@ impl Route {
         share.push(limits.body(length).await?);
         let body = read_body(body, length).await?;
         if self.need == Permission::Plan {
-            return Ok((Places { share, turn: None }, body));
+            return Ok((Places { _share: share, turn: None }, body));
         }
         if self.takes_upload {
             let upload = &RawUpload { is_json: head.is_json, body: body.clone() };
@@ -260,7 +260,7 @@ impl Route {
             report.result?;
             head.size = size;
         }
-        Ok((Places { share, turn: Some(limits.turn(project).await?) }, body))
+        Ok((Places { _share: share, turn: Some(limits.turn(project).await?) }, body))
     }
 
     async fn require(&self, context: &crate::ops::context::Context, project: &str) -> Result<()> {

@@ -139,7 +139,11 @@ pub(super) fn check_value_name(name: &str) -> Result<()> {
 
 impl Upload {
     /// Stores the files. They are deleted with the workspace.
-    pub(super) fn unpack(self, project: &str, transcript: &Transcript) -> Result<(Workspace, Input)> {
+    pub(super) fn unpack(
+        self,
+        project: &str,
+        transcript: &Transcript,
+    ) -> Result<(Workspace, Input)> {
         let count = self.files.len() + self.files_base64.len();
         if !(1..=FILES_MAX).contains(&count) {
             return Err(bad_request(format!("send 1 to {FILES_MAX} files, not {count}")).into());
