@@ -1,9 +1,11 @@
 //! Drives log forwarding.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pods::ended::{self, TerminatedPod};
 use quelea_http::Client;
 use records::MonitorSettings;
 use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
@@ -16,6 +18,8 @@ use crate::state::ServerState;
 
 pub(super) const NAME: &str = "log-forwarding";
 const POLL: Duration = Duration::from_secs(1);
+/// A pod may get its end time this long before it is listed as ended.
+const END_LAG_MS: u64 = 1_000;
 
 pub(super) struct LogForwarder {
     shared: ServerState,
@@ -44,13 +48,27 @@ impl LogForwarder {
         let Self { shared, http, current, .. } = self;
         let settings = shared.core.read(metrics::settings).await?;
         current.take_if(|(old, _)| *old != settings);
-        let Ok(sink) = settings.logs.parse() else { return Ok(Next::Off) };
+        let logs = pods::logs::dir(&shared.state);
+        let Ok(sink) = settings.logs.parse() else {
+            ended::set_forwarded_ms(&logs, None);
+            return Ok(Next::Off);
+        };
         let (_, forwarder) = current.get_or_insert_with(|| {
             let forwarder = Forwarder::new(sink, &settings.logs_since, &shared.state);
             (settings, forwarder)
         });
-        let (sources, until) = (sources(shared).await?, Instant::now() + POLL);
+        let listed_ms = gossip::wall_ms().saturating_sub(END_LAG_MS);
+        let ((sources, ended), until) = (sources(shared).await?, Instant::now() + POLL);
         let sent = forward(forwarder, http, sources.clone(), until).await;
+        let is_unsent = |pod: &&TerminatedPod| {
+            sources.iter().any(|it| it.claim == pod.claim && !forwarder.is_idle(it))
+        };
+        let stored_ms = ended::forwarded_ms(&logs);
+        let mut new = ended.iter().filter(|pod| pod.ended_ms >= stored_ms.unwrap_or(0));
+        let until_ms = new.clone().filter(is_unsent).fold(listed_ms, |ms, it| ms.min(it.ended_ms));
+        if stored_ms.is_none() || new.any(|pod| pod.ended_ms < until_ms) {
+            ended::set_forwarded_ms(&logs, Some(until_ms));
+        }
         sent.and(forwarder.checkpoint(&sources))?;
         Ok(Next::After(until.saturating_duration_since(Instant::now())))
     }
@@ -68,26 +86,26 @@ async fn forward(
     Ok(())
 }
 
-/// Of running pods, and of ended ones whose logs are kept.
-async fn sources(shared: &ServerState) -> Result<Vec<Source>, ApiError> {
+/// Of running pods, of the ended ones whose logs are kept, and the reports of deleted logs.
+async fn sources(shared: &ServerState) -> Result<(Vec<Source>, Vec<TerminatedPod>), ApiError> {
     let (mut sources, run) = shared
         .core
         .read(|cluster: &Cluster, pods: &LocalPods| {
             (metrics::log_sources(cluster, pods), cluster.config.run.clone())
         })
         .await?;
-    for ended in pods::ended::list(&run, &pods::logs::dir(&shared.state)) {
-        let Some((namespace, pod)) = ended.name.split_once('/') else { continue };
-        if sources.iter().all(|source| source.claim != ended.claim) {
-            sources.extend(ended.containers.into_iter().map(|container| Source {
-                node: shared.name.to_string(),
-                namespace: namespace.into(),
-                pod: pod.into(),
-                claim: ended.claim.clone(),
-                container,
-                dir: ended.logs.clone(),
-            }));
-        }
+    let logs = pods::logs::dir(&shared.state);
+    let ended = ended::list(&run, &logs);
+    let source = |name: &str, claim: &str, container: &str, dir: &Path| {
+        let (namespace, pod) = name.split_once('/').unwrap_or_default();
+        let [node, namespace, pod, claim, container] =
+            [&shared.name, namespace, pod, claim, container].map(String::from);
+        Source { node, namespace, pod, claim, container, dir: dir.into() }
+    };
+    sources.retain(|source| ended.iter().all(|pod| pod.claim != source.claim));
+    for TerminatedPod { name, claim, containers, logs, .. } in &ended {
+        sources.extend(containers.iter().map(|container| source(name, claim, container, logs)));
     }
-    Ok(sources)
+    sources.push(source("node/quelead", "", ended::LOSSES, &logs));
+    Ok((sources, ended))
 }

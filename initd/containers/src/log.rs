@@ -354,6 +354,14 @@ impl Writer {
     }
 }
 
+/// Appends a line of the node's own to the small log `<dir>/<name>.log`. A failure loses the line.
+pub fn append_note(dir: &std::path::Path, name: &str, text: &str) {
+    let Ok(dir) = std::fs::File::open(dir) else { return };
+    let policy = LogPolicy { file_bytes: 64 << 10, ..LogPolicy::default() };
+    let wall_ns = crate::shim::wall_ns();
+    Writer::new(dir.into(), name, policy).feed(Stream::Stderr, text.as_bytes(), wall_ns);
+}
+
 /// Longest first line of a file.
 const HEAD_BYTES_MAX: usize = 22;
 

@@ -12,10 +12,15 @@ use quelea_http::Client;
 
 use crate::sink::Sink;
 
+mod join;
 mod send;
 
 /// Per source and round, so that a noisy container starves no other.
 const BATCH_BYTES: usize = 32 << 10;
+/// A longer line is sent in parts, which are marked.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// The start of a long line waits this many rounds for its end, and is then sent as a part.
+const WAITS_MAX: u8 = 5;
 const CURSORS: &str = "forwarded.json";
 
 /// One container's log.
@@ -48,14 +53,33 @@ struct Reader {
     /// A newly opened log is skipped up to this cursor.
     skip: Option<Cursor>,
     unsent: Vec<u8>,
+    /// The rounds in which `unsent` has had no whole line.
+    waits: u8,
+    /// The last round has found everything sent.
+    is_idle: bool,
 }
 
 impl Reader {
-    /// Reads the next batch. Returns whether there was more to read.
-    fn fill(&mut self) -> bool {
-        if !self.unsent.is_empty() {
-            return true;
+    /// Returns the length of the next batch in `unsent`, or `None` if there is none for now.
+    fn batch_bytes(&mut self) -> Option<usize> {
+        self.is_idle = false;
+        let whole = join::whole_bytes(&self.unsent);
+        if whole > 0 {
+            return Some(whole);
         }
+        if self.unsent.len() > MESSAGE_BYTES_MAX + BATCH_BYTES || self.waits >= WAITS_MAX {
+            return Some(self.unsent.len());
+        }
+        if self.fill() {
+            return Some(join::whole_bytes(&self.unsent));
+        }
+        self.is_idle = self.unsent.is_empty();
+        self.waits += u8::from(!self.is_idle);
+        None
+    }
+
+    /// Reads on. Returns whether there was more to read.
+    fn fill(&mut self) -> bool {
         // An unreadable log must not hold up the others.
         let more = self.tail.read(BATCH_BYTES, &mut self.unsent).unwrap_or(false);
         let mut skipped = 0;
@@ -122,30 +146,38 @@ impl Forwarder {
                 && let Ok(tail) = Tail::oldest(&source.dir, &source.container)
             {
                 let skip = Some(cursor.clone().max((self.since.clone(), 0)));
-                self.readers.insert(
-                    source.key(),
-                    Reader { dir: source.dir.clone(), tail, skip, unsent: Vec::new() },
-                );
+                let (dir, unsent) = (source.dir.clone(), Vec::new());
+                let reader = Reader { dir, tail, skip, unsent, waits: 0, is_idle: false };
+                self.readers.insert(source.key(), reader);
             }
             let Some(reader) = self.readers.get_mut(&source.key()) else { continue };
-            if !reader.fill() {
+            let Some(bytes) = reader.batch_bytes() else { continue };
+            let lines: Vec<Line<'_>> =
+                reader.unsent[..bytes].split(|byte| *byte == b'\n').filter_map(log::parse).collect();
+            if bytes == 0 {
+                busy.push(source);
                 continue;
             }
-            let lines: Vec<Line<'_>> =
-                reader.unsent.split(|byte| *byte == b'\n').filter_map(log::parse).collect();
-            let sent =
-                if lines.is_empty() { Ok(()) } else { self.sink.send(http, &source, &lines).await };
+            let messages = join::messages(&lines, self.sink.message_bytes_max());
+            let sent = self.sink.send(http, &source, &messages).await;
             if sent.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData) {
                 for line in lines {
                     *cursor =
                         (line.time.into(), if cursor.0 == line.time { cursor.1 + 1 } else { 1 });
                 }
-                (reader.unsent, self.is_dirty) = (Vec::new(), true);
+                (reader.unsent, reader.waits) = (reader.unsent[bytes..].to_vec(), 0);
+                self.is_dirty = true;
             }
             sent.inspect_err(|_| self.failed = Some(source.key()))?;
             busy.push(source);
         }
         Ok(busy)
+    }
+
+    /// Whether the last round of `source` has found all its lines sent.
+    #[must_use]
+    pub fn is_idle(&self, source: &Source) -> bool {
+        self.readers.get(&source.key()).is_some_and(|it| it.is_idle && it.dir == source.dir)
     }
 
     /// Forgets removed logs and saves the cursors. Losing the cursors only causes duplicates.
@@ -208,6 +240,40 @@ mod tests {
             log += &line(2, "b");
             std::fs::write(dir.join("c.log"), &log).unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_long_line_waits_for_its_end_and_is_split_only_above_a_datagram() {
+        let dir = scratch::temp_dir("long-line");
+        let [node, namespace, pod, claim, container] = ["c"; 5].map(String::from);
+        let sources = [Source { node, namespace, pod, claim, container, dir: dir.clone() }];
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let sink = format!("udp://{}", socket.local_addr().unwrap()).parse().unwrap();
+        let (mut forwarder, http) =
+            (Forwarder::new(sink, "", &dir), Client::new(None, false, String::new()));
+        let mut file = std::fs::File::create(dir.join("c.log")).unwrap();
+        let line = |rest: &str| format!("2026-01-01T00:00:01.000000000Z stdout {rest}\n");
+        let (part, end) = (line(&format!("P {}", "x".repeat(log::LINE_BYTES_MAX))), line("F x"));
+        let mut received_after = async |text: String| {
+            file.write_all(text.as_bytes()).unwrap();
+            while !forwarder.round(&http, sources.to_vec()).await.unwrap().is_empty() {}
+            let (mut all, mut datagram) = (Vec::new(), vec![0; 1 << 16]);
+            while let Ok(length) = socket.recv(&mut datagram) {
+                let text = str::from_utf8(&datagram[..length]).unwrap();
+                let mark = if text.contains(" c [meta partial=\"true\"] x") { "part" } else { "end" };
+                all.push(format!("{mark} {}", text.matches('x').count()));
+            }
+            all.join(", ")
+        };
+        assert_eq!(received_after(part.repeat(2)).await, "");
+        assert_eq!(received_after(end.clone()).await, "end 32769");
+        assert_eq!(received_after(part.repeat(5) + &end).await, "part 49152, end 32769");
+        let mut unfinished = received_after(part).await;
+        for _ in 0..WAITS_MAX {
+            unfinished += &received_after(String::new()).await;
+        }
+        assert_eq!(unfinished, "part 16384");
     }
 
     #[tokio::test]

@@ -3,6 +3,9 @@
 //! Logs stay where they were written ([`crate::logs`]). For pods that an older agent started, they
 //! are moved to `<run>/ended/<claim>/`, which holds `kept.json` and `logs/`. Retention is limited
 //! per slot and in total bytes. Beyond the total, the app that has most loses its oldest.
+//!
+//! Logs that the forwarder has yet to send count only against the totals. If one is deleted, a line
+//! in the log [`LOSSES`] says so, which is forwarded too.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -18,6 +21,10 @@ const SLOT_MAX: usize = 3;
 const PODS_MAX: usize = 1_000;
 /// The total size of the kept logs.
 const BYTES_MAX: u64 = 64 << 20;
+/// The name of a log in the directory of all logs.
+pub const LOSSES: &str = "lost";
+/// The file beside it that holds [`forwarded_ms`].
+const FORWARDED: &str = "forwarded";
 
 /// A terminated pod whose logs are still here.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +43,34 @@ impl TerminatedPod {
     /// `NAMESPACE/APP`.
     pub(crate) fn app(&self) -> &str {
         self.name.split('.').next().unwrap_or_default()
+    }
+}
+
+/// The logs of pods that have ended before this time are forwarded. `None`: forwarding is off.
+#[must_use]
+pub fn forwarded_ms(logs: &Path) -> Option<u64> {
+    std::fs::read_to_string(logs.join(FORWARDED)).ok()?.parse().ok()
+}
+
+/// Sets [`forwarded_ms`]. A failure only keeps logs for longer, or not beyond their slot's limit.
+pub fn set_forwarded_ms(logs: &Path, wall_ms: Option<u64>) {
+    let path = logs.join(FORWARDED);
+    let _ = match wall_ms {
+        Some(wall_ms) => std::fs::create_dir_all(logs)
+            .and_then(|()| abi::file::replace(&path, wall_ms.to_string().as_bytes())),
+        None => std::fs::remove_file(path),
+    };
+}
+
+/// Call this before a part of the pod's log is deleted.
+pub(crate) fn report_loss(logs: &Path, pod: &TerminatedPod) {
+    if forwarded_ms(logs).is_some_and(|until_ms| pod.ended_ms >= until_ms) {
+        let TerminatedPod { name, bytes, .. } = pod;
+        let text = format!(
+            "[up to {bytes} bytes of the log of the ended pod {name} were deleted before they were \
+             forwarded]\n"
+        );
+        containers::log::append_note(logs, LOSSES, &text);
     }
 }
 
@@ -75,7 +110,9 @@ pub fn keep(pod_dir: &Path) -> std::io::Result<()> {
 /// logs.
 pub fn tidy(run: &Path, logs: &Path) {
     let all = list(run, logs);
-    let surplus = surplus(&all).into_iter().filter_map(|gone| gone.logs.parent());
+    let surplus = surplus(&all, forwarded_ms(logs).unwrap_or(u64::MAX));
+    surplus.iter().for_each(|gone| report_loss(logs, gone));
+    let surplus = surplus.into_iter().filter_map(|gone| gone.logs.parent());
     let told = |own: &PathBuf| all.iter().any(|ended| ended.logs.parent() == Some(own));
     let silent = directories(logs).filter(|own| !is_live(run, own) && !told(own));
     for own in surplus.map(Path::to_owned).chain(silent) {
@@ -134,14 +171,14 @@ fn bytes_of(dir: &Path) -> u64 {
 }
 
 /// The pods whose logs exceed the limits. Both lists have the most recent first.
-fn surplus(all: &[TerminatedPod]) -> Vec<&TerminatedPod> {
+fn surplus(all: &[TerminatedPod], forwarded_ms: u64) -> Vec<&TerminatedPod> {
     let mut slots: BTreeMap<&str, usize> = BTreeMap::new();
     // By app, the bytes and the indices of the logs that are kept.
     let mut apps: BTreeMap<&str, (u64, Vec<usize>)> = BTreeMap::new();
     let (mut is_kept, mut bytes, mut pods) = (vec![false; all.len()], 0, 0);
     for (index, ended) in all.iter().enumerate().filter(|(_, it)| it.bytes <= BYTES_MAX) {
         let of_slot = slots.entry(&ended.name).or_default();
-        if *of_slot < SLOT_MAX {
+        if *of_slot < SLOT_MAX || ended.ended_ms >= forwarded_ms {
             let app = apps.entry(ended.app()).or_default();
             app.1.push(index);
             app.0 += ended.bytes;
@@ -213,16 +250,34 @@ pub(crate) mod tests {
             ended("a.0", 4, 10),
             ended("d.0", 1, 10),
         ];
-        let gone: Vec<u64> = surplus(&all).iter().map(|e| e.ended_ms).collect();
-        assert_eq!(gone, [7, 4]);
+        let gone = |forwarded_ms| surplus(&all, forwarded_ms).into_iter().map(|it| it.ended_ms);
+        assert!(gone(5).eq([7, 4]));
+        assert!(gone(4).eq([7]), "only the totals limit what is not forwarded yet");
         let many: Vec<TerminatedPod> =
             (0..PODS_MAX as u64 + 5).map(|n| ended(&n.to_string(), n, 1)).collect();
-        assert_eq!(surplus(&many).len(), 5);
+        assert_eq!(surplus(&many, 0).len(), 5);
         for (pods, bytes) in [(PODS_MAX as u64, 1), (8, BYTES_MAX / 8)] {
             let crowd = (1..=pods).rev().map(|n| ended(&format!("job.{n}"), n, bytes));
             let all = Vec::from_iter(crowd.chain([ended("db.0", 0, 5_000)]));
-            assert_eq!(Vec::from_iter(surplus(&all).iter().map(|it| &*it.name)), ["job.1"]);
+            assert_eq!(Vec::from_iter(surplus(&all, 0).iter().map(|it| &*it.name)), ["job.1"]);
         }
+    }
+
+    #[test]
+    fn a_log_that_is_deleted_before_it_is_forwarded_is_reported() {
+        let logs = scratch::temp_dir("unsent");
+        for (forwarded_ms, reports) in [(None, 0), (Some(u64::MAX), 0), (Some(0), 1)] {
+            std::fs::create_dir_all(logs.join("c1/logs")).unwrap();
+            std::fs::write(logs.join("c1").join(CHECKPOINT_NAME), checkpoint("web", 2)).unwrap();
+            let file = std::fs::File::create(logs.join("c1/logs/main.log")).unwrap();
+            file.set_len(BYTES_MAX + 1).unwrap();
+            set_forwarded_ms(&logs, forwarded_ms);
+            tidy(&logs.join("run"), &logs);
+            let text = std::fs::read_to_string(logs.join("lost.log")).unwrap_or_default();
+            let words = "67108865 bytes of the log of the ended pod shop/web.2 were deleted";
+            assert_eq!((logs.join("c1").exists(), text.matches(words).count()), (false, reports));
+        }
+        std::fs::remove_dir_all(&logs).unwrap();
     }
 
     #[test]

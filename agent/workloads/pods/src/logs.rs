@@ -4,6 +4,7 @@
 //! ```text
 //! <state>/logs/<claim>/kept.json   whose it is
 //! <state>/logs/<claim>/logs/       what its shim writes
+//! <state>/logs/lost.log            the logs that were deleted before they were forwarded
 //! <run>/pods/<claim>/logs          a link to that, by which shims and readers go
 //! ```
 //!
@@ -145,7 +146,7 @@ impl Janitor {
                     let _ = file.map(|file| posix_fadvise(&file, 0, 0, advice));
                 }
                 usage.bytes += seen.len();
-                if path.extension().is_some_and(|last| last != "log" && last != "json") || !live {
+                if is_rotated(&path) || !live {
                     usage.deletable.push(DeletableFile { live, modified, path, bytes: seen.len() });
                 }
             }
@@ -192,6 +193,11 @@ impl Janitor {
             }
             if let Some(file) = usage.deletable.pop() {
                 usage.bytes -= file.bytes;
+                // The forwarder notices the loss of a rotated file itself.
+                let own = file.path.ancestors().take(3).filter(|_| !is_rotated(&file.path));
+                if let Some(pod) = own.skip(1).find_map(ended::read) {
+                    ended::report_loss(&self.logs, &pod);
+                }
                 total -= std::fs::remove_file(&file.path).map_or(0, |()| file.bytes);
                 continue;
             }
@@ -204,6 +210,10 @@ impl Janitor {
         }
         total <= enough
     }
+}
+
+fn is_rotated(file: &Path) -> bool {
+    file.extension().is_some_and(|last| last != "log" && last != "json")
 }
 
 /// Sums the usage for each `NAMESPACE/APP`. The file to delete first is last.

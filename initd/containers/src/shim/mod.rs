@@ -31,6 +31,7 @@ use std::os::fd::OwnedFd;
 
 pub use client::{ConnectId, Event, ExecId, PodFds, Shim, last_status};
 pub use inherited::raise_open_files;
+pub(crate) use shell::wall_ns;
 pub use wire::{
     Condition, ContainerState, ContainerStatus, ExecSpec, Exit, PodPhase, PodStatus, Remark,
 };

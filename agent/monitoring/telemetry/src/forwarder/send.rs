@@ -2,24 +2,36 @@
 
 use std::io;
 
-use containers::log::{Line, Stream};
+use containers::log::Stream;
 use quelea_http::Client;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket, UnixDatagram};
 
-use super::Source;
+use super::join::Message;
+use super::{MESSAGE_BYTES_MAX, Source};
 use crate::sink::{Sink, TIMEOUT, post};
 
 const JOURNAL: &str = "/run/systemd/journal/socket";
 const FACILITY_DAEMON: u8 = 3 << 3;
+/// The largest UDP payload over IPv4.
+const DATAGRAM_BYTES_MAX: usize = 65_507;
+/// Exceeds the longest syslog header.
+const HEADER_BYTES: usize = 512;
 
 impl Sink {
+    pub(super) fn message_bytes_max(&self) -> usize {
+        match self {
+            Self::Udp(..) => DATAGRAM_BYTES_MAX - HEADER_BYTES,
+            _ => MESSAGE_BYTES_MAX,
+        }
+    }
+
     pub(crate) async fn send(
         &mut self,
         http: &Client,
         source: &Source,
-        lines: &[Line<'_>],
+        lines: &[Message<'_>],
     ) -> io::Result<()> {
         let sending = async {
             match self {
@@ -52,11 +64,16 @@ impl Sink {
                         if ip.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
                     let socket = UdpSocket::bind((any, 0)).await?;
                     for line in lines {
-                        socket.send_to(syslog(source, line).as_bytes(), (ip, *port)).await?;
+                        // The replacement of invalid UTF-8 can triple the size.
+                        let mut datagram = syslog(source, line).into_bytes();
+                        datagram.truncate(DATAGRAM_BYTES_MAX);
+                        socket.send_to(&datagram, (ip, *port)).await?;
                     }
                 }
                 Self::Journald => {
                     let socket = UnixDatagram::unbound()?;
+                    // A datagram must fit this buffer, whose size the kernel doubles (unix(7)).
+                    rustix::net::sockopt::set_socket_send_buffer_size(&socket, MESSAGE_BYTES_MAX)?;
                     socket.connect(JOURNAL)?;
                     for line in lines {
                         socket.send(&journal(source, line)).await?;
@@ -70,31 +87,34 @@ impl Sink {
 }
 
 /// Docker's mapping: stdout is info, stderr is err.
-fn priority(line: &Line<'_>) -> u8 {
+fn priority(line: &Message<'_>) -> u8 {
     if line.stream == Stream::Stdout { 6 } else { 3 }
 }
 
-fn syslog(source: &Source, line: &Line<'_>) -> String {
+fn syslog(source: &Source, line: &Message<'_>) -> String {
     let Source { node, pod, container, .. } = source;
-    let (priority, text) = (FACILITY_DAEMON + priority(line), String::from_utf8_lossy(line.text));
+    let (priority, text) = (FACILITY_DAEMON + priority(line), String::from_utf8_lossy(&line.text));
+    let data = if line.is_partial { "[meta partial=\"true\"]" } else { "-" };
     format!(
-        "<{priority}>1 {:.26}Z {node} {:.48} {pod} {container:.32} - {text}",
+        "<{priority}>1 {:.26}Z {node} {:.48} {pod} {container:.32} {data} {text}",
         line.time,
         format!("{}.{}", source.app(), source.namespace)
     )
 }
 
-fn journal(source: &Source, line: &Line<'_>) -> Vec<u8> {
+fn journal(source: &Source, line: &Message<'_>) -> Vec<u8> {
     let Source { namespace, pod, container, .. } = source;
     let fields = format!(
         "PRIORITY={}\nSYSLOG_IDENTIFIER={}.{namespace}\nQUELEA_POD={pod}\nCONTAINER_NAME={container}\nMESSAGE=",
         priority(line),
         source.app()
     );
-    [fields.as_bytes(), line.text, b"\n"].concat()
+    // Docker's name for this mark.
+    let mark = if line.is_partial { "\nCONTAINER_PARTIAL_MESSAGE=true\n" } else { "\n" };
+    [fields.as_bytes(), &line.text, mark.as_bytes()].concat()
 }
 
-fn otlp(source: &Source, lines: &[Line<'_>]) -> Value {
+fn otlp(source: &Source, lines: &[Message<'_>]) -> Value {
     let attribute =
         |(key, value): (&str, &str)| json!({ "key": key, "value": { "stringValue": value } });
     let records = lines.iter().map(|line| {
@@ -104,8 +124,10 @@ fn otlp(source: &Source, lines: &[Line<'_>]) -> Value {
             "log.iostream",
             if line.stream == Stream::Stdout { "stdout" } else { "stderr" },
         ));
-        let body = json!({ "stringValue": String::from_utf8_lossy(line.text) });
-        json!({ "timeUnixNano": format!("{seconds}{nanos}"), "body": body, "attributes": [stream] })
+        let mut attributes = vec![stream];
+        attributes.extend(line.is_partial.then(|| attribute(("log.partial", "true"))));
+        let body = json!({ "stringValue": String::from_utf8_lossy(&line.text) });
+        json!({ "timeUnixNano": format!("{seconds}{nanos}"), "body": body, "attributes": attributes })
     });
     let resource = [
         ("service.name", source.app()),
