@@ -129,6 +129,12 @@ pub fn run(config_path: &Path, maintenance: Option<&str>) -> anyhow::Result<Exit
         Some(reason) => tracing::warn!(reason, "maintenance mode: this node runs no pods"),
         None => check_tun()?,
     }
+    // Pods are killed first when memory runs out. A service manager may have chosen a value.
+    let path = "/proc/self/oom_score_adj";
+    if std::fs::read_to_string(path).is_ok_and(|score| score == "0\n") {
+        // Lowering needs CAP_SYS_RESOURCE, which a developer's machine may not give.
+        let _ = std::fs::write(path, "-900");
+    }
     reserve::ballast::release_for_start(&config.state);
     for dir in [&config.state, &config.run, &config.run.join("pods")] {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;

@@ -348,6 +348,13 @@ impl Sched {
         known.find(|revision| revision.template == record.template).map(|it| &*it.spec)
     }
 
+    /// The priority of a pod's app, within its namespace's quota; 0 if the app is unknown.
+    #[must_use]
+    pub fn priority_of(&self, record: &crate::ClaimRecord) -> i32 {
+        let spec = self.spec_of(&record.namespace, &record.app);
+        spec.map_or(0, |spec| self.view.catalog.priority(spec))
+    }
+
     fn status_of(&self, key: &AppKey, app: &App) -> Option<AppStatus> {
         if app.generation == 0 {
             return None;

@@ -32,6 +32,7 @@ mod decisions;
 mod dispatch;
 pub(crate) mod duty;
 mod error;
+mod eviction;
 pub(crate) mod images;
 pub(crate) mod limits;
 mod machine;
@@ -470,6 +471,9 @@ impl Handler for Node {
                 usage.scan_done(&scan, cluster);
                 volumes.measured(&scan);
                 pods.measured(scan, out);
+            }
+            JobResult::FilesMeasured(all) => {
+                usage.evictions.files_measured(all, images, pods, cluster, out);
             }
             JobResult::TrashEmptied(leftover) => {
                 let failure = leftover.map(|leftover| Condition::FileCleanupFailed {

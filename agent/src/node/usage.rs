@@ -12,6 +12,7 @@ use events::Condition;
 use imagefs::Store;
 use storage::disk::{Layer, UsageScan};
 
+use super::eviction::Evictions;
 use super::{Cluster, LocalPods, Outbox};
 
 const MEMORY_INTERVAL_US: u64 = 10_000_000;
@@ -26,6 +27,7 @@ pub(super) struct Usage {
     disk_busy: bool,
     memory_due_us: u64,
     memory_scan: Option<Receiver<MemoryUse>>,
+    pub(super) evictions: Evictions,
 }
 
 impl Usage {
@@ -37,16 +39,18 @@ impl Usage {
             disk_busy: false,
             memory_due_us: 0,
             memory_scan: None,
+            evictions: Evictions::default(),
         }
     }
 
     pub(super) fn tick(
         &mut self,
         now_us: u64,
-        pods: &LocalPods,
+        pods: &mut LocalPods,
         cluster: &Cluster,
         out: &mut Outbox,
     ) {
+        self.evictions.tick(now_us, &self.store, pods, cluster, out);
         self.scan_disk(now_us, pods, cluster, out);
         self.scan_memory(now_us, pods, cluster, out);
     }
@@ -57,7 +61,7 @@ impl Usage {
     }
 
     fn scan_disk(&mut self, now_us: u64, pods: &LocalPods, cluster: &Cluster, out: &mut Outbox) {
-        if self.disk_busy || now_us < self.disk_due_us {
+        if self.disk_busy || now_us < self.disk_due_us || self.evictions.is_freeing_disk() {
             return;
         }
         let layers = pods.layers(&self.store, cluster);
@@ -105,7 +109,7 @@ impl Usage {
 }
 
 /// By claim, the cgroups of running containers without a memory limit.
-fn unlimited_containers(
+pub(super) fn unlimited_containers(
     pods: &LocalPods,
     cluster: &Cluster,
 ) -> Vec<(String, Vec<(String, PathBuf)>)> {

@@ -83,7 +83,9 @@ impl FakeMachine {
             Job::CheckStorage { claim, .. } => {
                 Some(JobResult::StorageChecked { claim, problem: None, is_final: true })
             }
-            Job::Resume(_) | Job::Call(_) => unreachable!("only the real worker takes these"),
+            // The walk for evictions comes if the test machine's own disk is nearly full.
+            Job::Resume(_) => Some(JobResult::FilesMeasured(Vec::new())),
+            Job::Call(_) => unreachable!("only the real worker takes these"),
             Job::WriteValues { claim, values, .. } => {
                 let given = values.iter().map(|v| (v.container.clone(), v.given.name.clone()));
                 self.given.extend(given.map(|(container, name)| (claim.clone(), container, name)));

@@ -108,6 +108,11 @@ pub const ALL: &[Scenario] = &[
         limits::runs_app_with_real_limits,
         "an app runs; memory, CPU and process limits of cgroup v2 hold inside it",
     ),
+    full(
+        "shortages_evict_their_cause",
+        replicated_volumes::shortage::evictions,
+        "pods fill memory and disk beside PostgreSQL: the right ones go, and no commit is lost",
+    ),
     smoke(
         "kill9_reschedules_and_rejoins",
         flock::kill9_reschedules_and_rejoins,

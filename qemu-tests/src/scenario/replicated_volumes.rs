@@ -7,6 +7,7 @@ pub(super) mod endurance;
 mod faults;
 pub(super) mod life_cycle;
 pub(super) mod racks;
+pub(super) mod shortage;
 pub(super) mod sizes;
 pub(super) mod snapshots;
 

@@ -68,7 +68,7 @@ pub struct Container {
     /// Above this the kernel throttles the container and reclaims memory.
     #[serde(default)]
     pub memory_high_bytes: Option<u64>,
-    /// Added to its OOM score, 0 to 1000. `None` is 0 with a memory limit, else 1000.
+    /// Added to its OOM score, 0 to 1000. `None`: by its memory limit and priority.
     #[serde(default)]
     pub oom_score_adj: Option<i16>,
     /// The limit of its writable layer; `None` is the node's default.

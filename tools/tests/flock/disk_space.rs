@@ -117,6 +117,32 @@ fn ready(flock: &Flock, app: &str) {
 }
 
 #[test]
+fn a_full_disk_evicts_the_lowest_priority_that_frees_enough() {
+    let flock = Flock::up("evict", 1);
+    let disk = SmallDisk::new(&flock, "n1", 256);
+    eventually("it answers again", || flock.say(&["status"]).code == 0);
+    flock.import_tools();
+    for (app, priority, mib) in [("idle", -1, 1), ("batch", 0, 50), ("db", 1, 52)] {
+        let spec = format!(
+            "app = '{app}'\nplace = {{ priority = {priority} }}\nupdate = {{ watch = '1s' }}\n\
+             container = [{{ name = 'c', image = 'tools', command = ['sleep', '1d'] }}]"
+        );
+        flock.ok(&["run", &flock.file("app.toml", &spec)]);
+        let write = format!("printf %{}s >/file", mib * MIB);
+        flock.ok(&["exec", &format!("{app}.0"), "--", "sh", "-c", &write]);
+    }
+    disk.leave(MIB);
+    eventually("a pod is evicted", || {
+        let is_eviction = |line: &str| line.contains("batch.0") && line.contains("of disk space");
+        flock.ok(&["events"]).lines().any(is_eviction)
+    });
+    eventually("its files are gone", || disk.free_bytes() > 2 * disk.reserve_bytes());
+    for app in ["idle.0", "db.0"] {
+        flock.ok(&["exec", app, "--", "sh", "-c", "test -s /file"]);
+    }
+}
+
+#[test]
 fn images_and_layers_stop_before_the_reserve() {
     let (flock, disk) = nearly("room");
     disk.leave(MIB / 2);

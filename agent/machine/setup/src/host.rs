@@ -52,6 +52,15 @@ pub fn total_bytes() -> u64 {
     field_kib(&text, "MemTotal:").unwrap_or(0) << 10
 }
 
+/// The bytes that programs can still allocate, swap included, and the bytes that a new node keeps
+/// from its pods. Both are 0 if unknown.
+pub fn available_and_reserve_bytes() -> (u64, u64) {
+    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let [total, available, swap] =
+        ["MemTotal:", "MemAvailable:", "SwapFree:"].map(|it| field_kib(&text, it).unwrap_or(0) << 10);
+    (available + swap, total - less_reserve(0, total, true).1)
+}
+
 /// Bytes of memory for the pods of a new node: the total less the reserve.
 pub fn memory_bytes() -> u64 {
     less_reserve(0, total_bytes(), true).1

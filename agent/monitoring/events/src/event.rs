@@ -185,6 +185,10 @@ Event, EventReason, Type;
     ContainerStopTimeout: Warning {
         container: String, signal: Signal, grace_ms: u32, setting: Option<&'static str>
     } = "container {container} {timeout}", timeout = stop_timeout(*signal, *grace_ms, *setting);
+    /// The node ran short of memory or disk space, and stopped this pod to free it.
+    PodEvicted: Warning { resource: &'static str, used_bytes: u64 }
+        = "the pod was evicted: its node is short of {resource}, of which it used {used}; \
+           limit its use, or raise its `priority`", used = size(*used_bytes);
     /// A container's writable layer, volume or process limit is used up. Raise the limit.
     ResourceLimitReached: Warning { container: String, usage: String }
         = "limit reached: {usage}; raise the limit if the container needs more";

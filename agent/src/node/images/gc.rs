@@ -86,6 +86,10 @@ impl Images {
         }
     }
 
+    pub(crate) fn is_collecting(&self) -> bool {
+        self.collector.busy
+    }
+
     /// Frees space if the disk's reserve is in use, which may be why a pod could not be prepared.
     pub(crate) fn restore_reserve(&mut self, cluster: &Cluster, out: &mut Outbox) {
         if let Err(lacks) = reserve::check(&cluster.config.state, 0) {

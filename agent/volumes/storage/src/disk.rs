@@ -443,6 +443,13 @@ fn measure(dir: &Path) -> io::Result<Usage> {
     fstree::measure(dir, ENTRIES_MAX)
 }
 
+/// The disk space of a layer or a scratch volume; 0 if it is missing or in memory.
+#[must_use]
+pub fn ephemeral_bytes(dir: &Path) -> u64 {
+    let is_on_disk = file_system(dir).is_ok_and(|room| !room.in_memory);
+    is_on_disk.then(|| measure(dir).ok()).flatten().map_or(0, |usage| usage.bytes)
+}
+
 /// Measures a volume. One that is beyond a walk's limits counts with all that its file system has
 /// in use, which is exact under a project quota and never too little.
 pub(crate) fn measure_volume(dir: &Path) -> io::Result<Usage> {

@@ -21,6 +21,7 @@ extern crate skip;
 
 pub mod cdi;
 pub mod ended;
+pub mod eviction;
 pub mod grants;
 mod host_access;
 pub mod logs;

@@ -473,6 +473,7 @@ impl Plan {
             (None, None) => return Err(ContainerError::NoProgram),
         };
         container::fill(&mut container, from, image, &self.grants, &self.disk)?;
+        container.oom_score_adj = container::oom_score_adj(from, self.claim.spec.place.priority);
         container.env = self.env(from, image, lookup)?;
         container.groups.extend(self.claim.spec.fs_group.map(|group| group.to_string()));
         for bind in self.volumes().binds(from) {

@@ -65,7 +65,7 @@ pub enum Job {
     },
     /// Ask the servers of a pod's network volumes; answer with [`JobResult::StorageChecked`].
     CheckStorage { claim: String, dir: PathBuf },
-    /// The worker's own: the rest of a job that has waited for a storage server.
+    /// The rest of a job that has waited for a storage server, or other work with a result.
     Resume(Continuation),
     /// Work for another thread, which gets its result by itself.
     Call(Call),
@@ -165,6 +165,8 @@ pub enum JobResult {
     Collected(imagefs::Result<u64>),
     /// The disk usage of the containers' writable layers. A separate thread sends this, not a job.
     Measured(storage::disk::UsageScan),
+    /// The disk usage of pods during a shortage.
+    FilesMeasured(Vec<crate::eviction::Candidate>),
     /// What the trash thread cannot delete, if anything.
     TrashEmptied(Option<trash::Leftover>),
     /// [`Job::WritePeerFiles`].

@@ -60,10 +60,14 @@ pub(super) struct Run {
     /// Every row that the client has seen committed.
     committed: BTreeSet<String>,
     /// When it saw them, in seconds since its machine started.
-    times: Vec<f64>,
+    pub(super) times: Vec<f64>,
 }
 
 impl Run {
+    pub(super) fn new(rack: Rack) -> Self {
+        Self { rack, committed: BTreeSet::new(), times: Vec::new() }
+    }
+
     /// Reads what the client has acknowledged.
     pub(super) fn collect(&mut self) -> Result<()> {
         let lines = self.rack.lines("/bin/busybox sh /bin/writer", "/tmp/rows")?;
@@ -94,7 +98,7 @@ impl Run {
         eventually(seconds(60), statement, || self.rack.quelea(&argv))
     }
 
-    fn check_rows(&mut self) -> Result<()> {
+    pub(super) fn check_rows(&mut self) -> Result<()> {
         self.collect()?;
         let stored = self.sql("select id from orders")?.lines().map(str::to_owned).collect();
         let lost = &self.committed - &stored;
@@ -103,7 +107,7 @@ impl Run {
     }
 
     /// The longest time between two commits, from this one on.
-    fn longest_pause(&self, first: usize) -> f64 {
+    pub(super) fn longest_pause(&self, first: usize) -> f64 {
         let times = self.times.get(first.saturating_sub(1)..).unwrap_or_default();
         times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max)
     }
@@ -113,7 +117,7 @@ fn start(builder: Builder<'_>, files: Archive) -> Result<Run> {
     let mut rack = Rack::start(builder.memory_mib(768), files, 2048)?;
     rack.quelea(&["image", "import", &format!("/{IMAGE}")])?;
     rack.deploy(&database("db", "node != n1", 2))?;
-    Ok(Run { rack, committed: BTreeSet::new(), times: Vec::new() })
+    Ok(Run::new(rack))
 }
 
 /// `--only` picks faults, and runs each once.

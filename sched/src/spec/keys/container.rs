@@ -165,7 +165,8 @@ pub const CONTAINER: Section = Section {
         key(
             "oom_score_adj",
             "When the node runs out of memory, containers with a higher value (0 to 1000) are \
-             killed first. Default: 0 if the container has a memory limit, otherwise 1000.",
+             killed first. Default: 0 if the container has a memory limit, otherwise 1000, or \
+             500 with a positive `priority`.",
             "oom_score_adj = 500",
         ),
         key("pids", "The maximum number of processes and threads. Default: 1024.", "pids = 200"),

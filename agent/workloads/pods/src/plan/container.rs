@@ -12,11 +12,17 @@ use sched::spec;
 
 use super::ContainerError;
 
-/// The `oom_score_adj` of a container without a memory limit. When the machine runs out of memory,
-/// it is killed before any that stay within their limits (proc_pid_oom_score_adj(5)).
-const OOM_SCORE_UNLIMITED: i16 = 1000;
+/// If the machine runs out of memory before a pod is evicted, the kernel kills in about the same
+/// order (proc_pid_oom_score_adj(5)).
+pub(super) fn oom_score_adj(from: &spec::Container, priority: i32) -> i16 {
+    from.oom_score_adj.unwrap_or(match from.memory_bytes {
+        Some(_) => 0,
+        None if priority > 0 => 500,
+        None => 1000,
+    })
+}
 
-/// Fills in everything but the program, root, environment and binds.
+/// Fills in everything but the program, root, environment, binds and OOM score.
 pub(super) fn fill(
     container: &mut ContainerSpec,
     from: &spec::Container,
@@ -53,8 +59,6 @@ pub(super) fn fill(
     let limits = from.rlimits.iter().map(|(name, limit)| rlimit(name, *limit));
     container.rlimits = limits.collect::<Result<_, _>>()?;
     container.resources = resources(from, disk);
-    let default_oom_score = if from.memory_bytes.is_none() { OOM_SCORE_UNLIMITED } else { 0 };
-    container.oom_score_adj = from.oom_score_adj.unwrap_or(default_oom_score);
     container.restart = match from.restart {
         spec::Restart::Always => Restart::Always,
         spec::Restart::OnFailure => Restart::OnFailure,
@@ -253,11 +257,12 @@ mod tests {
             let mut built = ContainerSpec::new("c", "/", ["x"]);
             fill(&mut built, &spec.containers[0], None, &Grants::default(), Path::new("/"))
                 .unwrap();
-            (built.resources.memory_max_bytes, built.oom_score_adj)
+            let scores = [0, 1].map(|priority| oom_score_adj(&spec.containers[0], priority));
+            (built.resources.memory_max_bytes, scores)
         };
-        assert_eq!(built(""), (Some(UNLIMITED), 1000));
-        assert_eq!(built("oom_score_adj = 200"), (Some(UNLIMITED), 200));
-        assert_eq!(built("memory = \"1Gi\""), (Some(1 << 30), 0));
+        assert_eq!(built(""), (Some(UNLIMITED), [1000, 500]));
+        assert_eq!(built("oom_score_adj = 200"), (Some(UNLIMITED), [200; 2]));
+        assert_eq!(built("memory = \"1Gi\""), (Some(1 << 30), [0; 2]));
     }
 
     #[test]
