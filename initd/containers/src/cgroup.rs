@@ -9,7 +9,8 @@
 //! a container's output within that container's limit.
 //!
 //! A container's processes are in its own directory, which is the root of its cgroup namespace, so
-//! that a runtime which sizes itself by `/sys/fs/cgroup/memory.max` sees its limit.
+//! that a runtime which sizes itself by `/sys/fs/cgroup/memory.max` sees its limit. systemd
+//! may create cgroups below that directory ([`delegate`]).
 
 pub mod devices;
 pub mod holder;
@@ -43,8 +44,11 @@ const KILL_WAIT: Duration = Duration::from_secs(2);
 /// The child cgroup for a delegated cgroup's own processes, because a cgroup that enables
 /// controllers for its children may not have any (cgroups(7)).
 const HOLDER: &str = "holder";
-/// Deepest directory below a pod: pod, container, exec.
-const DEPTH_MAX: usize = 8;
+/// The levels and the number of cgroups that a container may create. Beyond them, `mkdir` fails.
+const DELEGATED_DEPTH_MAX: usize = 10;
+const DELEGATED_MAX: usize = 1024;
+/// Deepest directory below a node's.
+const DEPTH_MAX: usize = DELEGATED_DEPTH_MAX + 4;
 
 /// The machine's cgroup v2 mount and its controllers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -218,6 +222,17 @@ pub(crate) fn create(dir: &Path, deeper: bool) -> Result<()> {
         enable_controllers(dir);
     }
     Ok(())
+}
+
+/// Lets the host's user `owner` manage the cgroups below a container's. The files with its limits
+/// stay root's (cgroup-v2.rst, "Model of Delegation").
+pub(crate) fn delegate(dir: &Path, owner: u32) -> rustix::io::Result<()> {
+    write(&dir.join("cgroup.max.depth"), &DELEGATED_DEPTH_MAX.to_string())?;
+    write(&dir.join("cgroup.max.descendants"), &DELEGATED_MAX.to_string())?;
+    let (uid, gid) = (rustix::fs::Uid::from_raw(owner), rustix::fs::Gid::from_raw(owner));
+    ["", "cgroup.procs", "cgroup.threads", "cgroup.subtree_control"]
+        .iter()
+        .try_for_each(|name| rustix::fs::chown(dir.join(name), Some(uid), Some(gid)))
 }
 
 /// Kills everything in and below a cgroup, at once.

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 pub use caps::Caps;
 pub use edits::{Edits, Hook, HookStage};
 pub use health::{Check, Probe};
-pub(crate) use init::asks_for_pid_1;
 pub use init::is_init;
+pub(crate) use init::{asks_for_pid_1, is_from_systemd};
 pub use mounts::{Bind, Device, File, Tmpfs, Volume, VolumeMount};
 pub use resources::{HugePages, IoLimit, Resources, UNLIMITED};
 

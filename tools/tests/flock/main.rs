@@ -45,6 +45,7 @@ mod minimal;
 mod monitoring;
 mod named_volumes;
 mod namespaces;
+mod nesting;
 mod network;
 mod node_settings;
 mod one_off;

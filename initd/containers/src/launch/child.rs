@@ -159,8 +159,8 @@ fn mount_all(
         at(a.step, i, put(root, &a.tree, &a.target, a.follow))?;
         if i == 0 && cgroup {
             // The first mount is /sys, where the kernel provides the mount point fs/cgroup.
-            let view =
-                if plan.privileged { hidden } else { hidden | MountAttrFlags::MOUNT_ATTR_RDONLY };
+            let mut view = hidden;
+            view.set(MountAttrFlags::MOUNT_ATTR_RDONLY, !plan.has_writable_cgroups);
             let tree = at(Step::Sys, 0, mounted(c"cgroup2", view))?;
             at(Step::Sys, 0, put(root, &tree, c"sys/fs/cgroup", false))?;
         }

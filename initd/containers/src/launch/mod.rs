@@ -16,6 +16,7 @@ mod pause;
 mod plan;
 mod small_init;
 mod subpath;
+pub(crate) mod systemd;
 mod user;
 mod volumes;
 

@@ -98,6 +98,8 @@ pub(crate) struct Plan<'a> {
     pub(super) proc: OwnedFd,
     pub(super) caps: u64,
     pub(super) privileged: bool,
+    /// Whether a new container can write to its cgroup file system.
+    pub(crate) has_writable_cgroups: bool,
     pub(super) uid: u32,
     pub(super) gid: u32,
     pub(super) groups: Vec<u32>,
@@ -301,6 +303,7 @@ impl<'a> Plan<'a> {
             proc: host_proc()?,
             caps: spec.caps.0,
             privileged: spec.privileged,
+            has_writable_cgroups: spec.privileged,
             uid: user.uid,
             gid: user.gid,
             groups: user.groups,

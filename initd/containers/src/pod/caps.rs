@@ -60,6 +60,12 @@ impl Caps {
     /// The strict ones and SETPCAP, SETFCAP, SYS_CHROOT, for images that expect what Docker gives.
     pub const COMPAT: Self = Self(Self::STRICT.0 | 1 << 8 | 1 << 18 | 1 << 31);
 
+    /// Whether the set has CAP_SYS_ADMIN, which mounts need.
+    #[must_use]
+    pub const fn has_sys_admin(self) -> bool {
+        self.0 >> 21 & 1 == 1
+    }
+
     /// The capability of this name, without `CAP_`, in capitals.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {

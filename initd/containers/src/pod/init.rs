@@ -18,6 +18,12 @@ pub fn is_init(argv: &[String]) -> bool {
     }
 }
 
+/// Whether this is the last line of a systemd that is not PID 1.
+pub(crate) fn is_from_systemd(last_line: &str) -> bool {
+    let text = last_line.to_ascii_lowercase();
+    SYSTEMD.iter().any(|phrase| text.contains(phrase))
+}
+
 /// Whether a program's last line demands PID 1, like `can only run as pid 1` or `must be run as
 /// process no 1`.
 #[must_use]
@@ -29,7 +35,7 @@ pub(crate) fn asks_for_pid_1(last_line: &str) -> bool {
         let mut after = words.iter().skip(at + 1).skip_while(|word| BETWEEN.contains(word));
         *word == "pid1" || matches!(*word, "pid" | "process") && after.next() == Some(&"1")
     });
-    numbered || SYSTEMD.iter().any(|phrase| text.contains(phrase))
+    numbered || is_from_systemd(last_line)
 }
 
 #[cfg(test)]

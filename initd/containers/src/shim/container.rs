@@ -15,9 +15,10 @@ use super::shell::{Shell, wall_ns};
 use super::wire::{Exit, Remark, Reply};
 use crate::launch::{
     self, ChildProcess, Context, Failure, Hooks, LaunchErrorContext, PauseProcess, Plan, Step,
+    systemd,
 };
 use crate::log::{Stream, Writer};
-use crate::pod::{HookStage, Stdin, asks_for_pid_1};
+use crate::pod::{HookStage, Stdin, asks_for_pid_1, is_from_systemd};
 use crate::{cgroup, sys};
 
 /// The first process of a container.
@@ -44,8 +45,10 @@ pub(super) struct Container {
     /// Write end of its input, if that is a pipe.
     pub(super) input: Option<OwnedFd>,
     pub(super) cgroup: Option<PathBuf>,
-    /// Its cgroup was killed and must be recreated before the next launch.
+    /// Its cgroup was killed or delegated, and must be recreated before the next launch.
     pub(super) cgroup_spent: bool,
+    /// Its PID 1 is systemd.
+    pub(super) is_systemd: bool,
     pub(super) oom_before: u64,
     /// Dropped output has already been reported.
     pub(super) reported_drops: bool,
@@ -74,8 +77,14 @@ impl Shell {
     pub(super) fn launch(&mut self, i: usize) -> Result<(), Failure> {
         let now_ns = wall_ns();
         let gone = || Failure::new(Step::Spec, Errno::INVAL, "no such container");
-        let spec = self.spec.containers.get(i).ok_or_else(gone)?;
+        let shares_pids = self.spec.shares_pids();
+        let spec = self.spec.containers.get_mut(i).ok_or_else(gone)?;
         let c = self.containers.get_mut(i).ok_or_else(gone)?;
+        if !spec.init && !shares_pids && (c.is_systemd || systemd::is_program(spec)) {
+            c.is_systemd = true;
+            systemd::complete(spec);
+        }
+        let spec = self.spec.containers.get(i).ok_or_else(gone)?;
         let hooks_failed = |e| Failure::new(Step::Hook, e, "cannot prepare the OCI hooks");
         if c.hook_queue.runner.is_some() {
             c.hook_queue.launch_deferred = true;
@@ -133,6 +142,14 @@ impl Shell {
             hooks: c.hook_queue.hooks.as_ref(),
         };
         let mut plan = Plan::container(&context, spec, stdio)?;
+        // The host's root could raise its limits, so it gets the tree only if it can remount it.
+        let owner = context.userns.filter(|_| plan.in_userns()).map(|(_, map)| map.outside);
+        let owner = owner.or(spec.caps.has_sys_admin().then_some(0)).filter(|_| c.is_systemd);
+        if let Some((dir, owner)) = c.cgroup.as_ref().zip(owner) {
+            cgroup::delegate(dir, owner).map_err(cgroup_failed)?;
+            // No process can start in a cgroup that has controllers enabled for its children.
+            (plan.has_writable_cgroups, c.cgroup_spent) = (true, true);
+        }
         let launched = launch::start(&plan, cgroup.as_ref().map(|c| c.as_fd()))?;
         if let Some((hooks, gate)) = context.hooks.zip(plan.hook_gate()) {
             let (stage, namespaces) = (HookStage::CreateRuntime, &self.resources.host_namespaces);
@@ -177,6 +194,8 @@ impl Shell {
 
     /// Sends the stop signal to a container's program.
     pub(super) fn send_stop_signal(&mut self, i: usize, signal: i32) {
+        let is_systemd = self.containers.get(i).is_some_and(|c| c.is_systemd);
+        let signal = if is_systemd && signal == libc::SIGTERM { systemd::STOP_SIGNAL } else { signal };
         let init = self.spec.containers.get(i).is_some_and(|c| c.init);
         let process = self.containers.get(i).and_then(|c| c.process.as_ref());
         let Some(p) = process.filter(|_| init) else { return self.signal(i, signal) };
@@ -275,12 +294,15 @@ impl Shell {
     fn becomes_pid_1(&mut self, i: usize, exit: Exit) -> bool {
         let shared = self.spec.shares_pids();
         let spec = self.spec.containers.get_mut(i).filter(|c| c.init && c.init_yields && !shared);
-        let log = self.containers.get_mut(i).and_then(|c| c.log.as_mut());
-        let (Some(spec), Some(log)) = (spec, log) else { return false };
+        let (Some(spec), Some(Container { log: Some(log), is_systemd, .. })) =
+            (spec, self.containers.get_mut(i))
+        else {
+            return false;
+        };
         if exit.success() || !asks_for_pid_1(&log.last_line()) {
             return false;
         }
-        spec.init = false;
+        (spec.init, *is_systemd) = (false, is_from_systemd(&log.last_line()));
         log.feed(Stream::Stderr, PID_1_NOTE, wall_ns());
         true
     }

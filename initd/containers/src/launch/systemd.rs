@@ -1,0 +1,45 @@
+//! What systemd needs as a container's PID 1 (<https://systemd.io/CONTAINER_INTERFACE>).
+
+use rustix::fs::{Mode, OFlags};
+
+use super::mounts::{RESOLVE, openat2};
+use crate::beneath;
+use crate::pod::{ContainerSpec, Root, Tmpfs};
+
+/// SIGRTMIN+3, which halts the system. SIGTERM would only make systemd execute itself again.
+pub(crate) const STOP_SIGNAL: i32 = 37;
+/// systemd fails unless it finds these mounted, or may mount them.
+const IN_MEMORY: [(&str, u32); 3] = [("/run", 0o755), ("/run/lock", 0o1777), ("/tmp", 0o1777)];
+
+/// Whether the program is systemd, also by a link such as `/sbin/init`. The stop signal reveals an
+/// image that starts it from a script.
+pub(crate) fn is_program(spec: &ContainerSpec) -> bool {
+    let program = spec.argv.first().map_or("", String::as_str);
+    let link_target = || {
+        let Root::Mounted { path, .. } = &spec.root else { return None };
+        let (root, flags) = (std::fs::File::open(path).ok()?, OFlags::PATH | OFlags::CLOEXEC);
+        let file = openat2(root, "sbin/init", flags, Mode::empty(), RESOLVE).ok()?;
+        std::fs::read_link(beneath::path_of(&file)).ok()
+    };
+    match program.rsplit('/').next() {
+        Some("systemd") => true,
+        Some("init") if link_target().is_some_and(|path| path.ends_with("systemd")) => true,
+        _ => spec.stop.signal == STOP_SIGNAL,
+    }
+}
+
+/// Adds the mounts and the variable that it expects, unless the spec has them.
+pub(crate) fn complete(spec: &mut ContainerSpec) {
+    for (target, mode) in IN_MEMORY {
+        let is_mounted = spec.tmpfs.iter().any(|it| it.target == target)
+            || spec.volumes.iter().any(|it| it.target == target)
+            || spec.binds.iter().any(|it| it.target == target);
+        if !is_mounted {
+            // The files count as the container's memory, so they need no limit of their own.
+            spec.tmpfs.push(Tmpfs { target: target.into(), size_bytes: 0, mode });
+        }
+    }
+    if spec.env.iter().all(|(name, _)| name != "container") {
+        spec.env.push(("container".into(), "quelea".into()));
+    }
+}
