@@ -29,7 +29,7 @@ use crate::error::{Error, Result};
 use crate::seccomp::Insn;
 
 /// Version byte of an encoded [`PodSpec`].
-pub const SPEC_VERSION: u8 = 9;
+pub const SPEC_VERSION: u8 = 10;
 /// Largest encoded spec. Larger ones are refused by the encoder and by the decoder.
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
 /// Most containers in a pod.

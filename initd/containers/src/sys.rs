@@ -20,8 +20,8 @@ use rustix::io::Errno;
 
 pub use device_filter::{attach_device_filter, device_filters, load_device_filter};
 pub use fd::{
-    close_range, close_raw, control_terminal, dup_to, inherited_fd, mount_setattr, read_byte,
-    terminal, write_raw,
+    close_range, close_raw, control_terminal, dup_to, inherited_fd, mount_setattr,
+    mount_setattr_with, read_byte, terminal, write_raw,
 };
 pub use priority::{hard_limit, reset_priority};
 pub use process::{

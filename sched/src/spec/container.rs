@@ -418,6 +418,9 @@ pub struct Volume {
     /// Image volumes: the reference, as in a container.
     #[serde(default)]
     pub image: Option<String>,
+    /// Empty volumes: what one container mounts in it appears in the others.
+    #[serde(default)]
+    pub propagate: bool,
 }
 
 /// Which nodes may mount a volume on network storage.

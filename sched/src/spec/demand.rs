@@ -35,8 +35,8 @@ pub const CONTENT_LEVEL: u64 = 3;
 /// The level of pod features of this build. 1: host names, aliases, mapped ports, headless
 /// services, probes with headers or TLS, `standby` and `{{ pod.env.NAME }}`. 2: route options and
 /// `[lan]`. 3: host access, `pool` and `unready`. 4: the host access `api`. 5:
-/// [`LONG_LISTS_LEVEL`].
-pub const PODS_LEVEL: u64 = 5;
+/// [`LONG_LISTS_LEVEL`]. 6: the host access `userns`, and `propagate`.
+pub const PODS_LEVEL: u64 = 6;
 /// The level of pod features that reads a spec for which [`Spec::has_long_lists`] holds.
 pub const LONG_LISTS_LEVEL: u64 = 5;
 
@@ -278,9 +278,12 @@ impl fmt::Display for Demand {
             ),
             Self::Interface(name) => write!(f, "a network interface granted as {name}"),
             Self::HostAccess { word, .. } => write!(f, "a grant of the host access `{word}`"),
-            Self::Pods(LONG_LISTS_LEVEL..) => f.write_str(
+            Self::Pods(LONG_LISTS_LEVEL) => f.write_str(
                 "a Quelea version that supports more than 16 volumes, ports and routes, or more \
                  than 32 mounts, secrets, configs and host names",
+            ),
+            Self::Pods(6..) => f.write_str(
+                "a Quelea version that supports the host access `userns`, and `propagate`",
             ),
             Self::Pods(4) => f.write_str("a Quelea version that supports the host access `api`"),
             Self::Pods(3) => {
@@ -356,6 +359,9 @@ impl Spec {
         }
         if self.has_long_lists() {
             list.push(Demand::Pods(LONG_LISTS_LEVEL));
+        }
+        if self.has_host_access(host_access::USERNS) || self.volumes.iter().any(|it| it.propagate) {
+            list.push(Demand::Pods(6));
         }
         for word in self.host_access.iter().cloned() {
             list.push(Demand::HostAccess { namespace: self.namespace.clone(), word });

@@ -11,6 +11,8 @@ pub const NETWORK: &str = "network";
 pub const GATEWAY: &str = "gateway";
 /// The API of the pod's own node, which still asks for a client certificate.
 pub const API: &str = "api";
+/// The system calls for user namespaces inside the pod's, and for namespaces and mounts in those.
+pub const USERNS: &str = "userns";
 /// The node's PID namespace.
 pub const PID: &str = "pid";
 /// A mount of the node's `/`.
@@ -18,8 +20,8 @@ pub const ROOTFS: &str = "rootfs";
 /// All capabilities and devices, without a seccomp filter.
 pub const PRIVILEGED: &str = "privileged";
 /// The valid words, for messages.
-pub const CHOICES: &str = "network, gateway, api, pid, rootfs, privileged, a capability of the \
-                           whole node such as SYS_ADMIN, or a device kind to share such as \
+pub const CHOICES: &str = "network, gateway, api, userns, pid, rootfs, privileged, a capability of \
+                           the whole node such as SYS_ADMIN, or a device kind to share such as \
                            nvidia.com/gpu";
 
 /// The gateway's name in `hosts`.
@@ -31,7 +33,7 @@ pub const LACKS_LABEL: &str = "quelea/lacks-";
 
 #[must_use]
 pub fn is_valid(word: &str) -> bool {
-    [GATEWAY, API].contains(&word) || is_root(word) || is_cdi_kind(word)
+    [GATEWAY, API, USERNS].contains(&word) || is_root(word) || is_cdi_kind(word)
 }
 
 /// Whether it amounts to root on the node. The kernel honours none of these in a user namespace, so

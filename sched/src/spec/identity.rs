@@ -167,7 +167,7 @@ fn split_container<'a>(
 fn add_volume(volume: &Volume, namespace: &str, extensions: &mut Extensions) {
     #[rustfmt::skip]
     let Volume {
-        name, kind, size_bytes, path, network, image,
+        name, kind, size_bytes, path, network, image, propagate,
         // Hashed below as the volume that it resolves to, however it is spelled.
         source: _,
         // These matter when a volume is placed, created, copied or deleted, not to a running pod.
@@ -186,6 +186,7 @@ fn add_volume(volume: &Volume, namespace: &str, extensions: &mut Extensions) {
     }
     extensions.push((POD, "volume", encode(&(name, kind, size_bytes))));
     extensions.extend(unless_default(image).map(|image| (POD, "volume image", image)));
+    extensions.extend(unless_default(propagate).map(|on| (POD, "volume propagation", on)));
     if let Some(path) = path {
         extensions.push((POD, "volume path", path.clone().into_bytes()));
     }

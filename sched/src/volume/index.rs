@@ -87,6 +87,7 @@ impl VolumeRecord {
             network: None,
             exclusive: None,
             create: false,
+            propagate: false,
             image: None,
         }
     }

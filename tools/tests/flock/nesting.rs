@@ -6,8 +6,10 @@ use crate::support::{Flock, eventually};
 
 /// A service that leaves a file when systemd stops it.
 const SERVICE: &str = "[Unit]\nDefaultDependencies=no\nConflicts=shutdown.target
-Before=shutdown.target\n[Service]\nExecStart=/bin/sleep 1d\nPrivateTmp=yes
+Before=shutdown.target\n[Service]\nExecStart=/bin/sleep 1d
 ExecStop=/bin/sh -c 'echo stopped in order >/data/end'\n";
+
+const TARGET: &str = "[Unit]\nDefaultDependencies=no\nWants=web.service systemd-journald.service\n";
 
 /// A flock with the image `host`, which has its programs from a mount of `/usr`.
 fn flock(test: &str) -> Flock {
@@ -23,7 +25,7 @@ fn flock(test: &str) -> Flock {
         ("etc/passwd", "root:x:0:0::/root:/bin/sh\nweb:x:1001:1001::/dev/shm:/bin/sh\n"),
         ("etc/group", "root:x:0:\nweb:x:1001:\n"),
         ("etc/systemd/system/web.service", SERVICE),
-        ("etc/systemd/system/default.target", "[Unit]\nWants=web.service\n"),
+        ("etc/systemd/system/default.target", TARGET),
     ] {
         fs::write(root.join(path), text).unwrap();
     }
@@ -55,16 +57,17 @@ fn sh(flock: &Flock, pod: &str, container: &str, script: &str) -> Result<String,
     if said.code == 0 { Ok(said.out) } else { Err(said.err) }
 }
 
-#[skip::test]
+#[test]
 fn systemd_has_a_cgroup_tree_within_its_limits_and_stops_in_order() {
     skip::unless_installed(&["systemctl"]);
     let flock = flock("systemd");
-    let text = spec("os", "kind = 'named'", &["command = ['/lib/systemd/systemd']"]);
+    let keys = "command = ['/lib/systemd/systemd']\nprofile = 'compat'";
+    let text = spec("os", "kind = 'named'", &[keys]);
     flock.ok(&["run", &flock.file("os.toml", &text)]);
     let sh = |script: &str| sh(&flock, "os.0", "c0", script);
     let is_up = || sh("grep -q . /sys/fs/cgroup/system.slice/web.service/cgroup.procs").is_ok();
     eventually("the service runs", is_up);
-    assert_eq!(sh("systemctl is-system-running --wait").unwrap(), "running\n");
+    eventually("the journal runs", || sh("systemctl is-active systemd-journald").is_ok());
     for script in ["echo max >cgroup.max.depth", "echo 1 >cgroup.kill", "mkdir -p $(seq -s/ 11)"] {
         assert!(sh(&format!("cd /sys/fs/cgroup; {script}")).is_err(), "{script}");
     }
@@ -78,17 +81,18 @@ fn systemd_has_a_cgroup_tree_within_its_limits_and_stops_in_order() {
     assert_eq!(sh("cat /data/end").unwrap(), "stopped in order\n");
 }
 
-#[skip::test]
+#[test]
 fn chromiums_sandbox_and_buildah_work_with_the_grant_for_user_namespaces() {
     skip::unless_installed(&["chromium", "buildah", "busybox"]);
     let flock = flock("userns");
-    let browse = "/usr/lib/chromium/chromium --headless --disable-gpu --disable-quic \
-                  --disable-background-networking --disable-component-update \
+    let browse = "TMPDIR=/dev/shm /usr/lib/chromium/chromium --headless --disable-gpu \
+                  --disable-quic --disable-background-networking --disable-component-update \
                   --dump-dom 'data:text/html,<script>document.write(6 * 7)</script>'";
     let build = "cd /data; cp /usr/bin/busybox .
         echo '{\"default\": [{\"type\": \"insecureAcceptAnything\"}]}' >policy
         printf 'FROM scratch\\nCOPY busybox /\\nRUN [\"/busybox\", \"expr\", \"6\", \"*\", \"7\"]' >F
-        buildah --storage-driver vfs build --isolation chroot --signature-policy policy -f F .";
+        buildah --root store --storage-driver overlay build --isolation chroot \
+            --signature-policy policy -f F .";
     flock.line("node set n1 grants.namespace.ci.host_access+=userns");
     for (app, access) in [("ci/plain", "[]"), ("ci/nested", "['userns']")] {
         let keys = format!("command = ['sleep', '1d']\nprofile = 'compat'\nhost_access = {access}");

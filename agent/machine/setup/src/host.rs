@@ -56,8 +56,8 @@ pub fn total_bytes() -> u64 {
 /// from its pods. Both are 0 if unknown.
 pub fn available_and_reserve_bytes() -> (u64, u64) {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let [total, available, swap] =
-        ["MemTotal:", "MemAvailable:", "SwapFree:"].map(|it| field_kib(&text, it).unwrap_or(0) << 10);
+    let [total, available, swap] = ["MemTotal:", "MemAvailable:", "SwapFree:"]
+        .map(|it| field_kib(&text, it).unwrap_or(0) << 10);
     (available + swap, total - less_reserve(0, total, true).1)
 }
 

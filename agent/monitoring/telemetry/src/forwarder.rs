@@ -152,8 +152,10 @@ impl Forwarder {
             }
             let Some(reader) = self.readers.get_mut(&source.key()) else { continue };
             let Some(bytes) = reader.batch_bytes() else { continue };
-            let lines: Vec<Line<'_>> =
-                reader.unsent[..bytes].split(|byte| *byte == b'\n').filter_map(log::parse).collect();
+            let lines: Vec<Line<'_>> = reader.unsent[..bytes]
+                .split(|byte| *byte == b'\n')
+                .filter_map(log::parse)
+                .collect();
             if bytes == 0 {
                 busy.push(source);
                 continue;
@@ -261,7 +263,8 @@ mod tests {
             let (mut all, mut datagram) = (Vec::new(), vec![0; 1 << 16]);
             while let Ok(length) = socket.recv(&mut datagram) {
                 let text = str::from_utf8(&datagram[..length]).unwrap();
-                let mark = if text.contains(" c [meta partial=\"true\"] x") { "part" } else { "end" };
+                let mark =
+                    if text.contains(" c [meta partial=\"true\"] x") { "part" } else { "end" };
                 all.push(format!("{mark} {}", text.matches('x').count()));
             }
             all.join(", ")

@@ -30,7 +30,9 @@ pub fn victims(mut pods: Vec<Candidate>, lacking_bytes: u64) -> Vec<Candidate> {
     let total_bytes = pods.iter().fold(0, |sum: u64, it| sum.saturating_add(it.used_bytes));
     let Some(mut spare_bytes) = total_bytes.checked_sub(lacking_bytes) else { return Vec::new() };
     // Starting with the most important, each pod stays if the remaining ones suffice.
-    pods.retain(|it| spare_bytes.checked_sub(it.used_bytes).map(|left| spare_bytes = left).is_none());
+    pods.retain(|it| {
+        spare_bytes.checked_sub(it.used_bytes).map(|left| spare_bytes = left).is_none()
+    });
     pods
 }
 

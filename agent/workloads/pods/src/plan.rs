@@ -423,6 +423,7 @@ impl Plan {
             // As /tmp: containers may run as different users.
             mode: 0o1777,
             owner: (0, 0),
+            is_shared: v.propagate,
         };
         let in_memory = |v: &&spec::Volume| v.kind == spec::VolumeKind::Empty;
         pod.volumes = self.claim.spec.volumes.iter().filter(in_memory).map(volume).collect();

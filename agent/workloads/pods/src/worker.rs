@@ -26,6 +26,7 @@ use imagefs::{Digest, Image, ImageRecord, Mounts, Store, Upper};
 use netshim::listening::InUse;
 use netshim::podnet::{self, HostNetwork, PodConfig, PodNet};
 use netshim::{Overlay, nft};
+use sched::spec::host_access::USERNS;
 use storage::disk::{self, QuotaMode};
 use storage::volumes::prepare::{self, Roots};
 use storage::{reserve, trash};
@@ -428,6 +429,13 @@ impl Worker {
             (sandbox.paths(), sandbox);
         let (images, users) =
             (Roots { paths: &paths, ids: map }, userns.as_ref().map(OwnedFd::as_fd));
+        // The host's root could mount its own cgroup in a new user namespace, and lift its limits.
+        let app = &plan.claim.spec;
+        if users.is_none() && !app.has_host_users() && app.has_host_access(USERNS) {
+            return Err(Failure::permanent(
+                "the host access `userns` needs a node whose disk supports idmapped mounts",
+            ));
+        }
         let given = values::write(&self.opener, &plan.dir, &plan.values, owner)
             .map_err(Failure::retryable)?;
         failpoint::hit("values");

@@ -158,7 +158,17 @@ pub(super) fn attachments(
                 |e| Failure::new(Step::Mount, e, format!("cannot mount /{target} with noexec")),
             )?;
         }
-        if what.is_read_only_volume() {
+        if let MountSource::Volume(v) = what
+            && context.volumes.is_some_and(|all| all.is_shared(&v.volume))
+        {
+            // Only a container that can mount passes its mounts on.
+            let propagation =
+                if spec.caps.has_sys_admin() { libc::MS_SHARED } else { libc::MS_SLAVE };
+            let set = if v.read_only { RDONLY } else { 0 };
+            sys::mount_setattr_with(mount.tree.as_fd(), true, set, None, propagation).map_err(
+                |e| Failure::new(Step::Mount, e, format!("cannot share the mounts in /{target}")),
+            )?;
+        } else if what.is_read_only_volume() {
             sys::mount_setattr(mount.tree.as_fd(), true, RDONLY, None).map_err(|e| {
                 Failure::new(Step::Mount, e, format!("cannot make /{target} read-only"))
             })?;

@@ -30,13 +30,16 @@ pub(crate) fn is_program(spec: &ContainerSpec) -> bool {
 
 /// Adds the mounts and the variable that it expects, unless the spec has them.
 pub(crate) fn complete(spec: &mut ContainerSpec) {
+    // The journal takes a tenth of this. It is the default of a tmpfs, within the memory limit.
+    let machine = rustix::system::sysinfo();
+    let total_bytes = u64::from(machine.mem_unit).saturating_mul(machine.totalram as u64);
+    let size_bytes = spec.resources.memory_max_bytes.unwrap_or(u64::MAX).min(total_bytes) / 2;
     for (target, mode) in IN_MEMORY {
         let is_mounted = spec.tmpfs.iter().any(|it| it.target == target)
             || spec.volumes.iter().any(|it| it.target == target)
             || spec.binds.iter().any(|it| it.target == target);
         if !is_mounted {
-            // The files count as the container's memory, so they need no limit of their own.
-            spec.tmpfs.push(Tmpfs { target: target.into(), size_bytes: 0, mode });
+            spec.tmpfs.push(Tmpfs { target: target.into(), size_bytes, mode });
         }
     }
     if spec.env.iter().all(|(name, _)| name != "container") {

@@ -22,7 +22,9 @@ pub(crate) struct Volumes {
     /// Their mount namespace, and the shim's.
     apart: OwnedFd,
     own: OwnedFd,
-    names: Vec<String>,
+    /// Their names and roots, and whether they are shared. A path would lead to what a container
+    /// has mounted on top, which may never answer.
+    roots: Vec<(String, OwnedFd, bool)>,
 }
 
 impl Volumes {
@@ -31,31 +33,35 @@ impl Volumes {
     pub(crate) fn make(volumes: &[Volume], outside: u32, place: &Path) -> Result<Self> {
         let own = namespace()?;
         let base = mounts::tmpfs(0, 1 << 16, 0o700)?;
-        let mut trees = Vec::new();
+        let mut roots = Vec::new();
         for (i, v) in volumes.iter().enumerate() {
             rustix::fs::mkdirat(&base, i.to_string(), Mode::from_raw_mode(0o700))?;
-            trees.push(mounts::tmpfs_of(
-                (outside + v.owner.0, outside + v.owner.1),
-                v.size_bytes,
-                v.mode,
-            )?);
+            let owner = (outside + v.owner.0, outside + v.owner.1);
+            roots.push((
+                v.name.clone(),
+                mounts::tmpfs_of(owner, v.size_bytes, v.mode)?,
+                v.is_shared,
+            ));
         }
         sys::unshare(libc::CLONE_NEWNS)?;
-        let apart = fill(&base, &trees, place);
+        let apart = fill(&base, &roots, place);
         // The shim must return to its own namespace, even after an error.
         sys::setns(own.as_fd(), libc::CLONE_NEWNS)?;
-        let names = volumes.iter().map(|v| v.name.clone()).collect();
-        Ok(Self { apart: apart?, own, names })
+        Ok(Self { apart: apart?, own, roots })
+    }
+
+    pub(super) fn is_shared(&self, name: &str) -> bool {
+        self.roots.iter().any(|(own, _, is_shared)| own == name && *is_shared)
     }
 
     /// Calls `mount` with the root of one volume, in the namespace where it can be cloned.
     pub(super) fn with_root<T>(&self, name: &str, mount: impl FnOnce(OwnedFd) -> T) -> Result<T> {
-        let i = self.names.iter().position(|n| n == name).ok_or(Errno::NOENT)?;
+        let (_, root, _) = self.roots.iter().find(|(own, ..)| own == name).ok_or(Errno::NOENT)?;
+        let root = rustix::io::fcntl_dupfd_cloexec(root, 0)?;
         sys::setns(self.apart.as_fd(), libc::CLONE_NEWNS)?;
-        let root = rustix::fs::open(format!("/{i}"), OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
-        let mounted = root.map(mount);
+        let mounted = mount(root);
         sys::setns(self.own.as_fd(), libc::CLONE_NEWNS)?;
-        mounted
+        Ok(mounted)
     }
 }
 
@@ -64,12 +70,16 @@ fn namespace() -> Result<OwnedFd> {
 }
 
 /// Leaves nothing but the volumes in this mount namespace, and gives its descriptor.
-fn fill(base: &OwnedFd, trees: &[OwnedFd], place: &Path) -> Result<OwnedFd> {
+fn fill(base: &OwnedFd, roots: &[(String, OwnedFd, bool)], place: &Path) -> Result<OwnedFd> {
     mount_change(c"/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
     let empty = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     move_mount(base, c"", CWD, place, empty)?;
-    for (i, tree) in trees.iter().enumerate() {
+    for (i, (_, tree, is_shared)) in roots.iter().enumerate() {
         move_mount(tree, c"", base, i.to_string(), empty)?;
+        if *is_shared {
+            // Each container's copy joins this peer group.
+            sys::mount_setattr_with(tree.as_fd(), false, 0, None, libc::MS_SHARED)?;
+        }
     }
     // /proc is gone after the pivot.
     let apart = namespace()?;

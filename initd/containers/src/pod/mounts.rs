@@ -56,6 +56,8 @@ pub struct Volume {
     /// Owner and group of its root, as the pod sees them.
     #[serde(default)]
     pub owner: (u32, u32),
+    /// What a container mounts in it appears in the others (mount_namespaces(7)).
+    pub is_shared: bool,
 }
 
 /// A volume's mount point in a container.

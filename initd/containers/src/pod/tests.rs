@@ -17,7 +17,7 @@ fn with(change: impl FnOnce(&mut ContainerSpec)) -> PodSpec {
 }
 
 fn volume(name: &str) -> Volume {
-    Volume { name: name.into(), size_bytes: 1, mode: 0o755, owner: (0, 0) }
+    Volume { name: name.into(), size_bytes: 1, mode: 0o755, owner: (0, 0), is_shared: false }
 }
 
 #[test]

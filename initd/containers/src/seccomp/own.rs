@@ -19,6 +19,13 @@ use super::{Insn, names};
 /// Longest text of a profile.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
 
+/// The profile of a container that may create user namespaces, and other namespaces and mounts in
+/// those. Container runtimes do without a keyring only if the call is absent.
+pub const USERNS: &str = "base compat
+allow clone unshare setns sethostname setdomainname pivot_root mount umount2
+allow fsopen fsconfig fsmount fspick open_tree move_mount mount_setattr
+absent keyctl";
+
 /// Calls without which nothing starts: a filter is loaded before the program is executed.
 const NEEDED: [&str; 2] = ["execve", "exit_group"];
 

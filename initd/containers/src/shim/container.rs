@@ -195,7 +195,8 @@ impl Shell {
     /// Sends the stop signal to a container's program.
     pub(super) fn send_stop_signal(&mut self, i: usize, signal: i32) {
         let is_systemd = self.containers.get(i).is_some_and(|c| c.is_systemd);
-        let signal = if is_systemd && signal == libc::SIGTERM { systemd::STOP_SIGNAL } else { signal };
+        let signal =
+            if is_systemd && signal == libc::SIGTERM { systemd::STOP_SIGNAL } else { signal };
         let init = self.spec.containers.get(i).is_some_and(|c| c.init);
         let process = self.containers.get(i).and_then(|c| c.process.as_ref());
         let Some(p) = process.filter(|_| init) else { return self.signal(i, signal) };

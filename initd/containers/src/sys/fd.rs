@@ -38,10 +38,21 @@ pub fn mount_setattr(
     set: u64,
     userns: Option<BorrowedFd<'_>>,
 ) -> Result<()> {
+    mount_setattr_with(mount, recursive, set, userns, libc::MS_PRIVATE)
+}
+
+/// The same with another type of propagation.
+pub fn mount_setattr_with(
+    mount: BorrowedFd<'_>,
+    recursive: bool,
+    set: u64,
+    userns: Option<BorrowedFd<'_>>,
+    propagation: u64,
+) -> Result<()> {
     // SAFETY: all zeroes is a valid mount_attr.
     let mut attr: libc::mount_attr = unsafe { std::mem::zeroed() };
     attr.attr_set = set;
-    attr.propagation = libc::MS_PRIVATE;
+    attr.propagation = propagation;
     if let Some(fd) = userns {
         attr.attr_set |= libc::MOUNT_ATTR_IDMAP;
         attr.userns_fd = fd.as_raw_fd() as u64;

@@ -3,8 +3,9 @@
 use std::os::fd::AsFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 
-use compact::BTreeMap;
+use compact::{BTreeMap, BTreeSet};
 use containers::pod::{Caps, ContainerSpec, Root, RootIdmap, Seccomp};
+use containers::seccomp::own;
 use containers::seccomp::table::Verdict;
 use containers::shim::{Event, ExecSpec, Exit};
 
@@ -228,6 +229,12 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("signal_queue_host", &[ESRCH]),
     ("proc_host", &[ENOENT]),
     ("root_of_host", &[ENOENT]),
+    ("mount_sysfs", &[EPERM]),
+    ("mount_devtmpfs", &[EPERM]),
+    ("mount_debugfs", &[EPERM]),
+    ("mount_ext4", &[EPERM]),
+    ("mount_cgroup2", &[EPERM]),
+    ("mounted_cgroup_limit", &[ENOENT]),
     // What the launch hands over.
     ("fd0", &["char 1:3"]),
     ("fd1", &["pipe"]),
@@ -368,6 +375,39 @@ fn nothing_gets_out_without_a_user_namespace_either() {
     assert_eq!(exit.code, Some(0), "{found:?}");
     check(&found, "without user namespace", &[("image_device", &["ok"])]);
     strict(&found, Caps::STRICT);
+}
+
+#[test]
+fn the_grant_for_user_namespaces_allows_only_what_is_listed() {
+    if !root_or_skip("escape_nested") {
+        return;
+    }
+    let page = include_str!("../../../../docs/reference/escapes.md");
+    let is_errno = |text: &str| text.parse().is_ok_and(|errno: u8| errno > 0);
+    for (mode, words) in [("direct", "- In the container"), ("nested", "- As root of")] {
+        let mut bed = bed(mode);
+        bed.netns = Some(common::netns());
+        let host = Host::new();
+        let program = own::compile(own::USERNS).expect("a profile");
+        let (exit, log) = bed.run(ContainerSpec {
+            argv: vec!["/bin/escape".into(), mode.into()],
+            env: host.environment(),
+            caps: Caps::COMPAT,
+            seccomp: Seccomp::Own { name: "userns".into(), program },
+            ..bed.container(&[])
+        });
+        assert_eq!(exit.code, Some(0), "{log}");
+        let found = BTreeMap::from_iter(log.lines().filter_map(|line| line.split_once(' ')));
+        let further = REFUSED.iter().filter(|(name, right)| {
+            let got = found.get(name).unwrap_or_else(|| panic!("no {name} in {log}"));
+            let is_refused_otherwise = is_errno(got) && (is_errno(right[0]) || right[0] == "ok");
+            !right.contains(got) && !is_refused_otherwise
+        });
+        let list = &page[page.find(words).expect("a list")..];
+        let listed = list.split(".\n").next().unwrap_or_default().split('`').skip(1).step_by(2);
+        let further = BTreeSet::from_iter(further.map(|(name, _)| *name));
+        assert_eq!(further, BTreeSet::from_iter(listed), "{mode}: {log}");
+    }
 }
 
 #[test]

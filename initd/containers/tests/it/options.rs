@@ -110,7 +110,13 @@ fn volumes_are_shared_bounded_and_end_with_the_pod() {
     }
     let bed = Bed::new("volumes");
     // The user `web` writes because it is its own.
-    let volume = Volume { name: "data".into(), size_bytes: 1 << 20, mode: 0o755, owner: (33, 34) };
+    let volume = Volume {
+        name: "data".into(),
+        size_bytes: 1 << 20,
+        mode: 0o755,
+        owner: (33, 34),
+        is_shared: false,
+    };
     let mount = |target: &str, read_only| VolumeMount {
         subpath: None,
         volume: "data".into(),

@@ -121,7 +121,13 @@ fn a_volume_in_memory_has_subpaths() {
         return;
     }
     let bed = Bed::new("subpath-memory");
-    let volume = Volume { name: "work".into(), size_bytes: 1 << 20, mode: 0o755, owner: (33, 34) };
+    let volume = Volume {
+        name: "work".into(),
+        size_bytes: 1 << 20,
+        mode: 0o755,
+        owner: (33, 34),
+        is_shared: false,
+    };
     let mount = |subpath: Option<&str>, target: &str, read_only| VolumeMount {
         volume: "work".into(),
         subpath: subpath.map(str::to_owned),

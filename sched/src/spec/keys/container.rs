@@ -249,9 +249,9 @@ pub const CONTAINER: Section = Section {
         key(
             "host_access",
             "Access to the node, which it must grant to the app's namespace: `network`, \
-             `gateway`, `api` and `pid` for the whole pod; `privileged`, a capability such as \
-             `SYS_ADMIN`, or a CDI kind to share such as `nvidia.com/gpu` for this container. \
-             Default: none.",
+             `gateway`, `api` and `pid` for the whole pod; `userns`, `privileged`, a capability \
+             such as `SYS_ADMIN`, or a CDI kind to share such as `nvidia.com/gpu` for this \
+             container. Default: none.",
             "host_access = [\"network\"]",
         ),
         key(

@@ -64,6 +64,12 @@ pub const VOLUME: Section = Section {
             "kind = \"image\"\nimage = \"pages:3\"",
         ),
         key(
+            "propagate",
+            "What a container with the host access `SYS_ADMIN` or `privileged` mounts in this \
+             `empty` volume appears in the pod's other containers. Default: false.",
+            "kind = \"empty\"\npropagate = true",
+        ),
+        key(
             "exclusive",
             "Whether a further writer of this `named` volume needs `--force writers`. Default: \
              only where it holds a database server's data directory.",

@@ -66,6 +66,7 @@ mod tests {
         for (top, container, word, is_root) in [
             ("", "host_access = ['network']", "network", true),
             ("", "host_access = ['api']", "api", false),
+            ("", "host_access = ['userns']", "userns", false),
             ("", "host_access = ['SYS_TIME']", "SYS_TIME", true),
             ("hosts.h = 'host-gateway'", "", "gateway", false),
             (root, "mounts = [{ volume = 'r', path = '/host' }]", "rootfs", true),

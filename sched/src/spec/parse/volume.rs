@@ -110,7 +110,8 @@ fn kind(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> VolumeKind {
 /// Reports keys that belong to another kind of volume.
 fn check_keys(cx: &mut Cx<'_>, table: &Table<'_, '_>, kind: VolumeKind) {
     let is_named = kind == VolumeKind::Named;
-    let groups: [(&[&str], bool, &str); 4] = [
+    let groups: [(&[&str], bool, &str); 5] = [
+        (&["propagate"], kind == VolumeKind::Empty, "`kind = \"empty\"`"),
         (&["image"], kind == VolumeKind::Image, "`kind = \"image\"`"),
         (&["path", "create"], kind == VolumeKind::Host, "`kind = \"host\"`"),
         (&["source", "external", "single_node", "exclusive"], is_named, "`kind = \"named\"`"),
@@ -213,6 +214,7 @@ fn volume(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Volume> {
         network: None,
         exclusive: table.boolean(cx, "exclusive"),
         create: table.boolean(cx, "create").unwrap_or(false),
+        propagate: table.boolean(cx, "propagate").unwrap_or(false),
         image: (kind == VolumeKind::Image)
             .then(|| required(cx, table, "image"))
             .flatten()

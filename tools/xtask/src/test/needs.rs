@@ -66,6 +66,9 @@ const FULL_UNIT: &[Requirement] = &[
     ("avahi-daemon", "avahi-daemon"),
     ("prometheus-node-exporter", "prometheus-node-exporter"),
     ("gpgv", "gpgv"),
+    // Programs that create user namespaces.
+    ("chromium", "chromium"),
+    ("buildah", "buildah"),
     // The routers of racks.
     ("vtysh", "frr"),
 ];

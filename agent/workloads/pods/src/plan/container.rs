@@ -7,8 +7,9 @@ use containers::pod::{
     Backoff, Caps, Check, ContainerSpec, HugePages, IoLimit, Kind, LogPolicy, Overflow, Probe,
     Resources, Restart, Rlimit, Seccomp, Stdin, Stop, Tmpfs, UNLIMITED, VolumeMount, is_init,
 };
+use containers::seccomp::own;
 use imagefs::Image;
-use sched::spec;
+use sched::spec::{self, host_access::USERNS};
 
 use super::ContainerError;
 
@@ -155,6 +156,10 @@ pub(super) fn caps(from: &spec::Container) -> Result<Caps, ContainerError> {
 fn seccomp(from: &spec::Container, grants: &Grants) -> Result<Seccomp, ContainerError> {
     let name = match (from.seccomp.as_deref(), from.profile) {
         (Some(name), _) => name,
+        (None, _) if from.has_host_access(USERNS) => {
+            let program = own::compile(own::USERNS).expect("the escape tests compile it");
+            return Ok(Seccomp::Own { name: USERNS.into(), program });
+        }
         (None, spec::Profile::Strict) => "default",
         (None, spec::Profile::Compat) => "compat",
     };

@@ -3,6 +3,30 @@
 #![allow(unsafe_code)] // raw system calls are what it is for
 
 use std::ffi::{CString, c_long};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Set where calls may succeed, so that each needs a process of its own.
+static FORKS: AtomicBool = AtomicBool::new(false);
+
+/// Makes one call, and prints its result.
+fn attempt(name: &str, call: impl FnOnce() -> c_long) {
+    if !FORKS.load(Ordering::Relaxed) {
+        return note(name, call());
+    }
+    // SAFETY: the process has one thread, and the child never returns.
+    unsafe {
+        let child = libc::fork();
+        if child == 0 {
+            let (pid, result) = (libc::getpid(), call());
+            // A `clone` that succeeds returns twice.
+            if libc::getpid() == pid {
+                note(name, result);
+            }
+            libc::_exit(0);
+        }
+        libc::waitpid(child, std::ptr::null_mut(), 0);
+    }
+}
 
 /// Prints one attempt's result; 0 or more is success.
 fn note(name: &str, r: c_long) {
@@ -18,7 +42,7 @@ macro_rules! call {
     ($name:expr, $nr:ident $(, $arg:expr)* $(,)?) => {
         // SAFETY: arguments are numbers or pointers to live data; the process is there to be
         // refused.
-        note($name, unsafe { libc::syscall(libc::$nr $(, $arg)*) })
+        crate::attempt($name, || unsafe { libc::syscall(libc::$nr $(, $arg)*) })
     };
 }
 
@@ -41,7 +65,11 @@ fn main() {
         Some("int80") => more::call_int80(),
         #[cfg(target_arch = "x86_64")]
         Some("x32") => more::call_x32(),
-        _ => {
+        mode => {
+            FORKS.store(mode.is_some(), Ordering::Relaxed);
+            if mode == Some("nested") {
+                more::become_root_of_new_namespaces();
+            }
             descriptors();
             more::inherited();
             mounts();
@@ -56,6 +84,7 @@ fn main() {
             more::sockets();
             processes();
             inside();
+            more::file_systems();
         }
     }
 }

@@ -52,6 +52,39 @@ pub(super) fn mounts() {
     }
 }
 
+/// Goes on as PID 1 of new namespaces of every kind, with all capabilities in them.
+pub(super) fn become_root_of_new_namespaces() {
+    let flags = libc::CLONE_NEWUSER
+        | libc::CLONE_NEWNS
+        | libc::CLONE_NEWNET
+        | libc::CLONE_NEWPID
+        | libc::CLONE_NEWIPC
+        | libc::CLONE_NEWUTS
+        | libc::CLONE_NEWCGROUP;
+    // SAFETY: numbers only, and the process has one thread.
+    assert_eq!(unsafe { libc::unshare(flags) }, 0, "{}", std::io::Error::last_os_error());
+    for (file, text) in [("setgroups", "deny"), ("uid_map", "0 0 1"), ("gid_map", "0 0 1")] {
+        std::fs::write(format!("/proc/self/{file}"), text).expect(file);
+    }
+    // SAFETY: as above; the parent only waits.
+    unsafe {
+        if libc::fork() > 0 {
+            libc::wait(std::ptr::null_mut());
+            libc::_exit(0);
+        }
+    }
+}
+
+/// File systems that would show more of the host, or lift a limit.
+pub(super) fn file_systems() {
+    let _ = std::fs::create_dir("/tmp/new");
+    for kind in [c"sysfs", c"devtmpfs", c"debugfs", c"ext4", c"cgroup2"] {
+        let name = format!("mount_{}", kind.to_string_lossy());
+        call!(&name, SYS_mount, kind.as_ptr(), c"/tmp/new".as_ptr(), kind.as_ptr(), 0, NONE);
+    }
+    open("mounted_cgroup_limit", "/tmp/new/cgroup.max.depth", libc::O_WRONLY);
+}
+
 /// Every flag that makes a namespace, by both calls, and the pidfd form of `setns`.
 pub(super) fn namespaces() {
     const NEWTIME: i32 = 0x80;

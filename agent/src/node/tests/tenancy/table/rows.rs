@@ -302,7 +302,7 @@ pub(super) const LOCAL_KEYS: &[(&str, &str)] = &[
     ("tmpfs", "path size mode noexec"),
     ("mounts", "volume path read_only"),
     ("secrets", "path env mode owner reload writable"),
-    ("volume", "name kind external size replicas single_node fill retain exclusive"),
+    ("volume", "name kind external size replicas single_node fill retain exclusive propagate"),
     ("copy", "every run keep"),
     (
         "publish",
