@@ -48,6 +48,10 @@ pub fn is_root(word: &str) -> bool {
 pub fn grant_command(namespace: &str, words: &[&str]) -> String {
     let command = node_set(&format!("grants.namespace.{namespace}.host_access+="), words);
     match words.iter().any(|word| is_root(word)) {
+        true if words.contains(&"SYS_ADMIN") => format!(
+            "{command}, which amounts to root on that node (a sandbox or an image build needs only \
+             `{USERNS}`)"
+        ),
         true => format!("{command}, which amounts to root on that node"),
         false => command,
     }

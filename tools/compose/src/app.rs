@@ -545,7 +545,10 @@ pub(crate) fn sysctl(
             &format!("sysctls: {name}"),
             service,
             &value.at,
-            format!("{error}; the sysctl is ignored"),
+            match host_access::sysctl_advice(&name, text.trim()) {
+                Some(advice) => format!("it is ignored; {advice}"),
+                None => format!("{error}; the sysctl is ignored"),
+            },
         ),
         None => document.table("sysctls").set(&name, text.trim()),
     }

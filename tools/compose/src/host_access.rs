@@ -1,16 +1,40 @@
 //! Keys that ask for access to the node. `quelea run` compares the result with the nodes' grants.
 
+use sched::spec::host_access::{PRIVILEGED, USERNS};
+
 use crate::note::{Notes, Weight};
 use crate::write::{Table, Toml};
 use crate::yaml::At;
 use crate::{App, Conversion};
 
+pub(crate) const UNCONFINED: &str = "seccomp cannot be disabled; where `grants.namespace.NAME.\
+    host_access` has `userns`, the filter allows the namespaces and mounts that sandboxes and \
+    image builders need";
+
 /// Adds a word to a container's `host_access`.
 pub(crate) fn add(container: &mut Table, word: &str) {
-    if !matches!(container.get("host_access"), Some(Toml::List(all)) if all.contains(&word.into()))
-    {
-        container.push("host_access", word);
+    let mut words = match container.get("host_access") {
+        Some(Toml::List(all)) => all.clone(),
+        _ => Vec::new(),
+    };
+    words.extend((!words.contains(&word.into())).then(|| word.into()));
+    // These lift the whole filter, so the container needs no further grant.
+    if [PRIVILEGED, "SYS_ADMIN"].iter().any(|it| words.contains(&(*it).into())) {
+        words.retain(|it| *it != USERNS.into());
     }
+    container.set("host_access", Toml::List(words));
+}
+
+/// How to set a sysctl that no pod can have, or `None` if a pod can.
+pub(crate) fn sysctl_advice(name: &str, value: &str) -> Option<String> {
+    crate::app::invalid("sysctls", Table::default().with(name, "1"))?;
+    // The administrator's shell gets this command.
+    let is_plain =
+        |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    let value = if is_plain(value) && !value.is_empty() { value } else { "VALUE" };
+    is_plain(name).then(|| {
+        format!("only a node can set {name}: run `quelea node set all sysctl.{name}={value}`")
+    })
 }
 
 /// Names the grants that the apps need, for a conversion that cannot ask a flock.

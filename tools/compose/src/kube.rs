@@ -10,6 +10,7 @@ mod environment;
 mod hooks;
 mod index;
 mod mounts;
+mod nesting;
 mod network;
 mod placement;
 mod pod;

@@ -13,8 +13,8 @@ pub(crate) const DOCKER_SOCKET: &str = "the Docker socket is not available, so p
     discover or manage containers through it will not work; the built-in ingress routes by labels, \
     and `quelea ps`, `quelea logs` and Quelea's API show and manage apps";
 
-pub(crate) const SECCOMP: &str =
-    "the default seccomp filter applies; install yours on the nodes and set `seccomp` in a spec";
+pub(crate) const SECCOMP: &str = "the default seccomp filter applies; install yours on the nodes \
+    and set `seccomp` in a spec, or for user namespaces, ask for an unconfined container";
 pub(crate) const SECURITY_MODULES: &str = "pods get no AppArmor profile and no SELinux label";
 pub(crate) const SANDBOX: &str = "the pod runs on the node's kernel, in a user namespace";
 /// The `--force` value for a key that restricts access and is not enforced.

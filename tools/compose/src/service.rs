@@ -503,8 +503,8 @@ fn security(cx: &mut Cx<'_>, service: &str, value: &Node, table: &mut Table) {
             }
             "seccomp:unconfined" => {
                 table.set("profile", "compat");
-                let note = "seccomp cannot be disabled; using profile = \"compat\", the most permissive \
-                     filter";
+                host_access::add(table, sched::spec::host_access::USERNS);
+                let note = host_access::UNCONFINED;
                 cx.notes.add(Weight::Differs, "security_opt: seccomp", service, &item.at, note);
             }
             "label:disable"

@@ -11,6 +11,7 @@ mod limits;
 mod manifests;
 mod meaning;
 mod mounts;
+mod nesting;
 mod reading;
 mod routes;
 mod scheduling;

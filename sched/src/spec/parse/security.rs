@@ -171,8 +171,10 @@ pub(super) fn sysctl(cx: &mut Cx<'_>, name: &str, value: &Spanned<DeValue<'_>>) 
         }
     };
     if !is_word(name) || !NAMESPACED.iter().any(|prefix| name.starts_with(prefix)) {
-        let help =
-            format!("set this sysctl on the nodes; a pod can set {}*", NAMESPACED.join("*, "));
+        let help = format!(
+            "run `quelea node set all sysctl.NAME=VALUE`; a pod can set {}*",
+            NAMESPACED.join("*, ")
+        );
         cx.error_help(
             value.span(),
             format!("sysctl `{name}` is not namespaced, so a pod cannot set it"),

@@ -204,7 +204,8 @@ fn volumes(
     let mut volumes = BTreeMap::new();
     for node in spec.get("volumes").map(Node::items).unwrap_or_default() {
         let Some(name) = node.get("name").and_then(Node::scalar) else { continue };
-        let source = source(cx, object, &name, node, document);
+        let mut source = source(cx, object, &name, node, document);
+        super::nesting::propagate(cx, (object, spec), &name, &mut source);
         volumes.insert(name, source);
     }
     volumes

@@ -1,6 +1,6 @@
 //! A container's security context, which overrides its pod's.
 
-use sched::spec::host_access::{NETWORK, PID, PRIVILEGED};
+use sched::spec::host_access::{NETWORK, PID, PRIVILEGED, USERNS};
 
 use super::Cx;
 use super::container::Pod;
@@ -28,6 +28,13 @@ pub(super) fn translate(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut
         if of.is_some_and(|of| is_true(of, key)) {
             crate::host_access::add(table, word);
         }
+    }
+    if own.is_some_and(|own| is_true(own, "privileged")) {
+        super::nesting::note_sysctls(cx, name, node);
+    }
+    let profile = [own, all].into_iter().find_map(|of| of?.at_path("seccompProfile.type"));
+    if profile.and_then(Node::literal) == Some("Unconfined") {
+        crate::host_access::add(table, USERNS);
     }
     for group in all.map(|all| all.strings_at("supplementalGroups")).unwrap_or_default() {
         table.push("groups", group);

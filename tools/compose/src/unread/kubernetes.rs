@@ -34,10 +34,7 @@ pub(crate) const RULES: Rules = &[
         Effect::Needless,
     ),
     ("seccompProfile.localhostProfile appArmorProfile.localhostProfile", Effect::None),
-    (
-        "seccompProfile.type=Unconfined",
-        Effect::Differs("seccomp cannot be disabled; the default filter applies"),
-    ),
+    ("seccompProfile.type=Unconfined", Effect::Differs(crate::host_access::UNCONFINED)),
     ("seccompProfile.type", Effect::Restriction(crate::note::SECCOMP)),
     ("appArmorProfile.type", Effect::Restriction(crate::note::SECURITY_MODULES)),
     (
