@@ -7,6 +7,7 @@ use compact::{BTreeMap, BTreeSet};
 
 use crate::api::{Output, PodObservation};
 use crate::app::App;
+use crate::coordinator::order;
 use crate::msg::{Free, Offer, Refusal};
 use crate::paths::FailedProbe;
 use crate::place::{Misfit, fits};
@@ -443,7 +444,10 @@ impl Admit {
             .iter()
             .filter(|(_, m)| key.owns(&m.record))
             .filter(|(_, m)| {
-                self.surplus(app, &m.record) || self.has_abandoned_files(app, &m.record)
+                // The coordinator says when it is the turn of such a pod.
+                let waits = || order::stops_later(turn.view, key, app, m.record.slot);
+                (self.surplus(app, &m.record) && !waits())
+                    || self.has_abandoned_files(app, &m.record)
             })
             .map(|(id, _)| id.clone())
             .collect();

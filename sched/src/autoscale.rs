@@ -89,7 +89,8 @@ impl Autoscaler {
             wanted => wanted,
         };
         let wanted = wanted.clamp(app.floor, scale.max);
-        if wanted == current || (app.updating && current > 0) {
+        // The load of a version that starts or fails says nothing about fewer replicas.
+        if wanted == current || (app.updating && wanted < current) {
             self.trend = None;
             return None;
         }

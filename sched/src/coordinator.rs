@@ -19,6 +19,7 @@ use crate::view::AppKey;
 mod answers;
 mod cron;
 mod fill;
+pub(crate) mod order;
 mod renew;
 mod scale;
 mod slots;
@@ -102,7 +103,7 @@ impl Turn<'_> {
         self.autoscale(key, app, &mut coordination);
         let slots = match app.wanted().cloned() {
             None => {
-                self.wind_down(key, &mut coordination);
+                self.wind_down(key, app, &mut coordination);
                 None
             }
             Some(_) if app.is_daemon() => None,
@@ -167,11 +168,12 @@ impl Turn<'_> {
 
     /// The app is stopped or deleted: nodes stop its pods by the spec itself; this repeats it for a
     /// node that has not got the spec.
-    fn wind_down(&mut self, key: &AppKey, coordination: &mut CoordinatorState) {
+    fn wind_down(&mut self, key: &AppKey, app: &App, coordination: &mut CoordinatorState) {
         self.cancel_offers(coordination);
         let all: Vec<(String, String)> = self
             .view
             .claims_of(key)
+            .filter(|c| !order::stops_later(self.view, key, app, c.record.slot))
             .map(|c| (c.record.id.clone(), c.record.node.clone()))
             .collect();
         for (id, node) in all {
@@ -371,7 +373,8 @@ impl Turn<'_> {
     ) {
         for (number, slot) in slots {
             if !app.has_slot(*number) {
-                for held in &slot.live {
+                let waits = order::stops_later(self.view, key, app, *number);
+                for held in slot.live.iter().filter(|_| !waits) {
                     self.stop(key, coordination, &held.id, &held.node);
                 }
                 for (id, node, _) in &slot.failed {

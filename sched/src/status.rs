@@ -7,7 +7,7 @@ use compact::BTreeMap;
 
 use crate::api::{Event, Output};
 use crate::app::{App, CoordinatorState};
-use crate::coordinator::{Slot, gather, is_done};
+use crate::coordinator::{Slot, gather, is_done, order};
 use crate::place::{Placement, Reject, Tally, fits};
 use crate::record::{ClaimState, RolloutRecord, rollout_key};
 use crate::sched::{AppStatus, Sched};
@@ -188,8 +188,11 @@ impl Turn<'_> {
         slots: &BTreeMap<u32, Slot>,
     ) -> RolloutRecord {
         let counts = counts(self.view, key, app);
-        let empty = |s: &&Slot| s.live.is_empty();
-        let pending = slots.range(app.slots()).filter(|(_, s)| empty(s)).count() as u32;
+        // A slot that waits for its turn is not pending yet.
+        let first_waiting = app.wanted().map_or(u32::MAX, |it| order::first_waiting(it, slots));
+        let is_due =
+            |(n, s): &(&u32, &Slot)| s.live.is_empty() && (**n < first_waiting || s.is_lost);
+        let pending = slots.range(app.slots()).filter(is_due).count() as u32;
         let pending =
             if app.is_daemon() { counts.desired.saturating_sub(counts.ready) } else { pending };
         // A job's slots beyond `parallelism` are not pending yet.

@@ -281,10 +281,12 @@ impl Spec {
     }
 
     /// Whether a replica's new pod must wait until its old one is gone, because both would write
-    /// the same files or have the same address. A `max_surge` above 0 allows that on named volumes.
+    /// the same files, or have the same name or address. A `max_surge` above 0 allows that on named
+    /// volumes.
     #[must_use]
     pub fn is_exclusive(&self) -> bool {
         self.has_data_per_slot()
+            || self.ordered != crate::spec::Ordered::Never
             || self.lan.is_some()
             || self.has_host_access(crate::spec::host_access::NETWORK)
             || (self.update.max_surge.of(1) == 0 && self.writes_named_volume())

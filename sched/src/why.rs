@@ -14,7 +14,7 @@ use crate::place::{Misfit, Placement, Reject, Rejections, Tally, fits};
 use crate::record::{ClaimRecord, ClaimState};
 use crate::sched::Sched;
 use crate::spec::units::{show_cpu, show_size};
-use crate::spec::{Container, Kind, MEMORY_AT_FIRST, Spec};
+use crate::spec::{Container, Kind, MEMORY_AT_FIRST, Ordered, Spec};
 use crate::status::{counts, reject_text};
 use crate::view::{AppKey, ClaimView};
 use crate::volume::Owner;
@@ -286,8 +286,17 @@ impl Sched {
         let mut pending: Option<SlotWhy> = None;
         let last_failure = app.rollout().map(|r| r.last_failure).unwrap_or_default();
         let mut list = Vec::new();
+        let is_unready = |slot: &u32| best.get(slot).is_none_or(|it| !it.record.ready);
+        let first_unready =
+            app.slots().find(is_unready).filter(|_| spec.ordered == Ordered::Always);
         for slot in app.slots().filter(|slot| !completed.contains(slot)) {
             match best.get(&slot).map(|c| &c.record) {
+                None if let Some(first) = first_unready.filter(|first| *first < slot)
+                    && self.view.claims_of(key).all(|claim| claim.record.slot != slot) =>
+                {
+                    let state = format!("waits for {}.{first} to be ready", spec.app);
+                    list.push(SlotWhy { slot, state, ..SlotWhy::default() });
+                }
                 Some(r) if r.holds() && self.is_in_maintenance(&r.node) => {
                     let (node, state) = (r.node.clone(), r.state.as_str().to_owned());
                     let reason =

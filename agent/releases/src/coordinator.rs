@@ -267,8 +267,9 @@ impl Flock for Cores<'_> {
         let status =
             name.split_once('/').and_then(|(namespace, app)| self.sched.status(namespace, app));
         let Some(status) = status else { return AppFacts::default() };
-        let is_ready = !status.stopped && status.ready >= status.desired;
+        // An active run of a cron app keeps its version, so nothing waits for it.
         let is_cron = status.spec.as_ref().is_some_and(|spec| spec.kind == Kind::Cron);
+        let is_ready = !status.stopped && (is_cron || status.ready >= status.desired);
         let mut facts = AppFacts {
             rev: status.generation,
             has_pods: status.running > 0,

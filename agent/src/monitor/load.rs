@@ -8,7 +8,7 @@ use client::types::HttpTraffic;
 use compact::BTreeMap;
 use containers::cgroup;
 use sched::autoscale::{Load, REPORT_INTERVAL_US};
-use sched::spec::ScaleMetric;
+use sched::spec::{Container, ScaleMetric};
 use tasks::{Error, Next, Run, Schedule, Task, WakeUp};
 use tokio::task::JoinSet;
 
@@ -21,6 +21,8 @@ use crate::state::ServerState;
 const INTERVAL: Duration = Duration::from_micros(REPORT_INTERVAL_US);
 /// While an app has no replica, a request for it is noticed within this time.
 const WAKE_INTERVAL: Duration = Duration::from_millis(100);
+/// Without a probe nothing says when a program has started, so its first CPU time is not load.
+const WARM_UP: Duration = Duration::from_secs(30);
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(1);
 const SCRAPE_BYTES_MAX: usize = 1 << 20;
 
@@ -29,6 +31,8 @@ struct Target {
     key: AppKey,
     metric: Option<ScaleMetric>,
     is_asleep: bool,
+    /// How long a ready pod's CPU and memory are left out.
+    warm_up: Duration,
     /// Claim, name and cgroup of each ready pod.
     pods: Vec<(String, String, Option<PathBuf>)>,
     traffic: HttpTraffic,
@@ -37,8 +41,8 @@ struct Target {
 /// The counters of the previous round.
 #[derive(Default)]
 struct Baseline {
-    /// By claim.
-    cpu_us: BTreeMap<String, u64>,
+    /// By claim, with the time for which it has been ready.
+    cpu_us: BTreeMap<String, (u64, Duration)>,
     traffic: BTreeMap<AppKey, HttpTraffic>,
 }
 
@@ -47,7 +51,10 @@ fn targets(cluster: &Cluster, pods: &LocalPods, services: &Services) -> Vec<Targ
         let key = (spec.namespace.clone(), spec.app.clone());
         let claims = cluster.sched.claims_at(&spec.namespace, &spec.app, cluster.name());
         let ready = claims.filter(|pod| pod.ready);
+        let has_probe = |it: &Container| it.ready.is_some() || it.start.is_some();
+        let has_probe = spec.containers.peek().iter().any(has_probe);
         Target {
+            warm_up: if has_probe { Duration::ZERO } else { WARM_UP },
             metric: spec.scale.as_ref().and_then(|scale| scale.metric.clone()),
             is_asleep: spec.replicas == 0,
             pods: ready
@@ -127,8 +134,10 @@ fn measure(target: &Target, before: &Baseline, next: &mut Baseline, elapsed: Dur
     for (claim, _, dir) in &target.pods {
         let Some(dir) = dir else { continue };
         let (Some(cpu_us), _) = cgroup::cpu_and_memory(dir) else { continue };
-        next.cpu_us.insert(claim.clone(), cpu_us);
-        if let Some(old_us) = before.cpu_us.get(claim) {
+        let old = before.cpu_us.get(claim);
+        let age = old.map_or(Duration::ZERO, |(_, age)| *age + elapsed);
+        next.cpu_us.insert(claim.clone(), (cpu_us, age));
+        if let Some((old_us, _)) = old.filter(|(_, age)| *age >= target.warm_up) {
             load.pods += 1;
             load.cpu_milli += cpu_us.saturating_sub(*old_us) * 1000 / elapsed_us;
             load.memory_bytes += cgroup::working_set(dir).unwrap_or(0);

@@ -110,6 +110,7 @@ impl Node {
             }
         }
         let epoch = epoch.inspect_err(|_| network.release_address(addr, &claim.record, cluster))?;
+        network.keep_address(addr, &claim.record, cluster, out);
         pods.start(images.for_this_platform(claim), addr, epoch, sources, cluster, out);
         Ok(())
     }

@@ -266,6 +266,8 @@ impl Node {
         self.publish_record();
         for pod in adopted {
             self.network.restore_address(&pod.claim, &pod.checkpoint, &mut self.out);
+            let (addr, record) = (pod.checkpoint.addr, &pod.checkpoint.record);
+            self.network.keep_address(addr, record, &self.cluster, &mut self.out);
             let parts = (&self.cluster, &self.network);
             self.pods.adopt(pod, parts, &self.machine.shutdown, &mut self.out);
             self.services.changed();

@@ -5,6 +5,7 @@ mod addresses;
 mod allocation;
 mod host;
 pub(super) mod paths;
+mod replica_addresses;
 pub(super) mod routes;
 
 use std::fs;
@@ -251,6 +252,7 @@ impl Network {
             out.add_condition(Condition::DnsFailed { error: error.to_string() });
         }
         self.addresses = Some(PodAddresses::new(prefix, prefix6));
+        self.load_replica_addresses(cluster);
         out.push(Effect::ServicesChanged);
         let (ipv4, ipv6) = (prefix.to_string(), prefix6.to_string());
         out.event("network", Event::PodSubnetAssigned { ipv4, ipv6 });

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use caps::Caps;
 pub use edits::{Edits, Hook, HookStage};
-pub use health::{Check, Probe};
+pub use health::{Check, LifecycleHook, Probe};
 pub use init::is_init;
 pub(crate) use init::{asks_for_pid_1, is_from_systemd};
 pub use mounts::{Bind, Device, File, Tmpfs, Volume, VolumeMount};
@@ -177,6 +177,10 @@ pub struct ContainerSpec {
     pub log: LogPolicy,
     /// Its program is started only by an exec without arguments. It needs `init`.
     pub standby: bool,
+    /// They run after each start, before the probes. A failure stops the container.
+    pub post_start: Vec<LifecycleHook>,
+    /// They run before the stop signal, within the grace period.
+    pub pre_stop: Vec<LifecycleHook>,
 }
 
 /// The source of a container's root file system.
@@ -375,6 +379,8 @@ impl ContainerSpec {
             stdin: Stdin::Null,
             log: LogPolicy::default(),
             standby: false,
+            post_start: Vec::new(),
+            pre_stop: Vec::new(),
         }
     }
 }

@@ -35,6 +35,8 @@ pub struct PodAddresses {
     in_use: BTreeMap<u8, PodAddr>,
     free: VecDeque<Free>,
     generation: u32,
+    /// The replica that each of these is reserved for. Others get one only if nothing else is left.
+    kept: BTreeMap<u8, Box<str>>,
 }
 
 #[derive(Debug)]
@@ -50,7 +52,14 @@ impl PodAddresses {
     /// An empty table for the node's prefixes.
     pub fn new(prefix4: Prefix4, prefix6: Prefix6) -> Self {
         let free = (FIRST..=LAST).map(|host| Free { host, from_us: 0, app: "".into() }).collect();
-        Self { prefix4, prefix6, in_use: BTreeMap::new(), free, generation: 0 }
+        Self {
+            prefix4,
+            prefix6,
+            in_use: BTreeMap::new(),
+            free,
+            generation: 0,
+            kept: BTreeMap::new(),
+        }
     }
 
     /// Marks an address that a running pod has (after a restart of the agent). `false` if it is
@@ -76,7 +85,7 @@ impl PodAddresses {
     /// # Errors
     /// [`Error::AddressesExhausted`] when all [`PODS_MAX`] are in use or in quarantine.
     pub fn allocate(&mut self, now_us: u64) -> Result<PodAddr, Error> {
-        self.take(self.free.iter().position(|free| free.from_us <= now_us))
+        self.allocate_for(now_us, "")
     }
 
     /// Allocates an address for a pod of `app`, which may be one that the app has released.
@@ -84,14 +93,47 @@ impl PodAddresses {
     /// # Errors
     /// [`Error::AddressesExhausted`] when all are in use or in quarantine after other apps.
     pub fn allocate_for(&mut self, now_us: u64, app: &str) -> Result<PodAddr, Error> {
-        let is_own = |free: &Free| free.from_us > now_us && *free.app == *app;
+        let at = self.choose(now_us, app, false).or_else(|| self.choose(now_us, app, true));
+        self.take(at).inspect(|addr| _ = self.kept.remove(&addr.ip4.octets()[3]))
+    }
+
+    fn choose(&self, now_us: u64, app: &str, may_be_kept: bool) -> Option<usize> {
+        let is_open = |free: &Free| may_be_kept || !self.kept.contains_key(&free.host);
+        let is_own = |free: &Free| free.from_us > now_us && *free.app == *app && is_open(free);
+        let is_usable = |free: &Free| free.from_us <= now_us && is_open(free);
         let own = self.free.iter().filter(|free| is_own(free)).count();
-        let usable = self.free.iter().filter(|free| free.from_us <= now_us).count();
+        let usable = self.free.iter().filter(|free| is_usable(free)).count();
         if own == 0 || (own < QUARANTINED_PER_APP_MAX && usable > SCARCE) {
-            return self.allocate(now_us);
+            return self.free.iter().position(is_usable);
         }
         // Taking the oldest would renew each quarantine in turn, and none would ever end.
-        self.take(self.free.iter().rposition(is_own))
+        self.free.iter().rposition(is_own)
+    }
+
+    /// Allocates the address that is [kept](Self::keep) for a replica, if it is free.
+    pub fn allocate_kept(&mut self, replica: &str) -> Option<PodAddr> {
+        let (host, _) = self.kept.iter().find(|(_, name)| ***name == *replica)?;
+        self.take(self.free.iter().position(|free| free.host == *host)).ok()
+    }
+
+    /// Reserves an address for a replica, instead of any other. Returns whether that is new.
+    pub fn keep(&mut self, ip4: Ipv4Addr, replica: &str) -> bool {
+        let host = ip4.octets()[3];
+        let is_new = self.prefix4.contains(ip4)
+            && self.kept.get(&host).is_none_or(|name| **name != *replica);
+        if is_new {
+            self.retain_kept(&|name| name != replica);
+            self.kept.insert(host, replica.into());
+        }
+        is_new
+    }
+
+    pub fn retain_kept(&mut self, is_wanted: &dyn Fn(&str) -> bool) {
+        self.kept.retain(|_, replica| is_wanted(replica));
+    }
+
+    pub fn kept(&self) -> impl Iterator<Item = (Ipv4Addr, &str)> {
+        self.kept.iter().map(|(host, replica)| (self.address4(*host), &**replica))
     }
 
     /// When [`allocate_for`](Self::allocate_for) will succeed, unless an address is released or

@@ -329,6 +329,24 @@ proptest::proptest! {
 }
 
 #[test]
+fn a_kept_address_goes_to_others_only_when_nothing_else_is_left() {
+    let ipam = Rig::new("n1").ipam;
+    let mut all = PodAddresses::new("10.1.2.0/24".parse().unwrap(), ipam.prefix6());
+    let first = all.allocate_for(0, "a/db").unwrap();
+    assert!(all.keep(first.ip4, "a/db.0") && !all.keep(first.ip4, "a/db.0"));
+    assert!(!all.keep([10, 9, 9, 9].into(), "a/db.0"), "of another subnet");
+    assert_eq!(all.allocate_kept("a/db.0"), None, "it is in use");
+    all.release(0, first, "a/db");
+    assert_eq!(all.allocate_kept("a/db.0").map(|addr| addr.ip4), Some(first.ip4));
+    let again = all.in_use().next().unwrap();
+    all.release(0, again, "a/db");
+    let mut next = |app| all.allocate_for(2 * REUSE_AFTER_US, app).unwrap().ip4;
+    assert!((1..PODS_MAX).all(|n| next(["a/db", "a/web"][n % 2]) != first.ip4));
+    assert_eq!(next("a/web"), first.ip4);
+    assert_eq!(all.kept().count(), 0);
+}
+
+#[test]
 fn restored_pods_keep_their_addresses() {
     let (p4, p6) = (OVERLAY4.node(5).unwrap(), prefix6(b"f", "n"));
     let mut before = PodAddresses::new(p4, p6);

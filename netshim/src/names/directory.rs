@@ -9,7 +9,7 @@ use compact::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::addr::Prefix4;
-use crate::service::Backend;
+use crate::service::{Backend, Condition};
 
 /// The cluster's own top-level domain. Names in it are never forwarded.
 pub const DOMAIN: &str = "quelea";
@@ -49,9 +49,26 @@ pub struct App {
     pub aliases: Box<[String]>,
     /// Its names stand for its replicas, not for its address.
     pub is_headless: bool,
+    /// It is headless as in Kubernetes: only ready replicas have names, in that domain.
+    pub is_strict: bool,
 }
 
 impl App {
+    /// Whether names lead to this replica.
+    fn lists(&self, pod: &Backend) -> bool {
+        !self.is_strict || pod.is(Condition::Ready) || pod.is(Condition::Unattended)
+    }
+
+    /// The full name of a replica.
+    fn name_of(&self, (namespace, name): &(String, String), pod: &Backend) -> String {
+        let label = self.label_of(pod);
+        match (self.is_strict, self.borrowed) {
+            (true, true) => format!("{label}.{name}.{namespace}.svc.cluster.local"),
+            (true, false) => format!("{name}-{label}.{name}.{namespace}.svc.cluster.local"),
+            (false, _) => format!("{label}.{name}.{namespace}.{DOMAIN}"),
+        }
+    }
+
     /// The first label of a pod's name.
     #[must_use]
     pub fn label_of(&self, pod: &Backend) -> String {
@@ -205,13 +222,15 @@ impl Directory {
         if !self.range.is_some_and(|range| range.contains(ip)) {
             return Resolution::Forward;
         }
-        let found = self.apps.iter().find_map(|((namespace, name), app)| {
+        let name = |(key, app): (&(String, String), &App)| {
             if app.address == Some(ip) {
-                return Some(format!("{name}.{namespace}.{DOMAIN}"));
+                return Some(format!("{}.{}.{DOMAIN}", key.1, key.0));
             }
-            let pod = app.pods.iter().find(|pod| pod.ip == ip && !app.borrowed)?;
-            Some(format!("{}.{name}.{namespace}.{DOMAIN}", app.label_of(pod)))
-        });
+            let is_named = |pod: &Backend| app.lists(pod) && (app.is_strict || !app.borrowed);
+            Some(app.name_of(key, app.pods.iter().find(|pod| pod.ip == ip && is_named(pod))?))
+        };
+        let strict = self.apps.iter().filter(|(_, app)| app.is_strict);
+        let found = strict.chain(&self.apps).find_map(name);
         match found {
             Some(name) => records(kind, PTR, || vec![(REPLICA_TTL_S, RecordData::Ptr(name))]),
             None => Resolution::NxDomain,
@@ -233,13 +252,14 @@ fn records(kind: u16, has: u16, make: impl FnOnce() -> Vec<(u32, RecordData)>) -
 }
 
 fn answer(
-    (namespace, name): &(String, String),
+    key: &(String, String),
     app: &App,
     whom: Selector<'_>,
     service: Option<(&str, &str)>,
     kind: u16,
 ) -> Resolution {
-    let pods: Vec<&Backend> = match whom {
+    let mut pods: Vec<&Backend> = match whom {
+        Selector::All | Selector::Best if app.is_strict => app.pods.iter().collect(),
         Selector::All | Selector::Best => {
             let best = app.pods.iter().filter_map(Backend::rank).min();
             app.pods.iter().filter(|pod| best.is_some() && pod.rank() == best).collect()
@@ -253,14 +273,22 @@ fn answer(
             of_slot.min_by_key(|pod| pod.rank().unwrap_or(u8::MAX)).into_iter().collect()
         }
     };
-    if let Some((port, protocol)) = service {
-        let port = port.get(1..).and_then(|port| app.ports.iter().find(|(name, _)| name == port));
-        let Some((_, port)) = port.filter(|_| matches!(protocol, "_tcp" | "_udp")) else {
-            return Resolution::NxDomain;
+    pods.retain(|pod| app.lists(pod));
+    if app.is_strict && pods.is_empty() {
+        return Resolution::NxDomain;
+    }
+    // Programs find their peers by the SRV records of the bare name.
+    if service.is_some() || (app.is_strict && kind == SRV) {
+        let port = match service {
+            Some((port, "_tcp" | "_udp")) => {
+                app.ports.iter().find(|(name, _)| Some(&**name) == port.get(1..)).map(|it| it.1)
+            }
+            Some(_) => None,
+            None => Some(app.ports.first().map_or(0, |(_, port)| *port)),
         };
+        let Some(port) = port else { return Resolution::NxDomain };
         let target = |pod: &&Backend| {
-            let target = format!("{}.{name}.{namespace}.{DOMAIN}", app.label_of(pod));
-            let port = pod.port.map_or(*port, u16::from);
+            let (target, port) = (app.name_of(key, pod), pod.port.map_or(port, u16::from));
             (REPLICA_TTL_S, RecordData::Srv { port, target, ip: pod.ip })
         };
         return records(kind, SRV, || pods.iter().map(target).collect());
@@ -329,6 +357,10 @@ mod tests {
     }
 
     fn ask(name: &str, kind: u16) -> String {
+        ask_in(&directory(), name, kind)
+    }
+
+    fn ask_in(directory: &Directory, name: &str, kind: u16) -> String {
         let labels: Vec<&str> = name.split('.').collect();
         let shown = |data: &RecordData| match data {
             RecordData::A(ip) => ip.to_string(),
@@ -336,7 +368,7 @@ mod tests {
             RecordData::Ptr(name) | RecordData::Txt(name) => name.clone(),
             RecordData::Srv { port, target, .. } => format!("{port} {target}"),
         };
-        match directory().resolve([10, 1, 0, 9].into(), &labels, kind) {
+        match directory.resolve([10, 1, 0, 9].into(), &labels, kind) {
             Resolution::Records(list) => {
                 list.iter().map(|(_, data)| shown(data)).collect::<Vec<_>>().join(" ")
             }
@@ -344,6 +376,25 @@ mod tests {
             Resolution::Forward => "outside".into(),
             Resolution::Short => "short".into(),
         }
+    }
+
+    #[test]
+    fn a_strict_headless_service_names_only_ready_replicas() {
+        let mut directory = directory();
+        directory.apps.get_mut(&("shop".into(), "web-all".into())).unwrap().is_strict = true;
+        let full = |slot| format!("web-all-{slot}.web-all.shop.svc.cluster.local");
+        for (name, kind, answer) in [
+            ("web-all", A, "10.1.0.2 10.1.0.4".into()),
+            ("web-all.shop.svc", SRV, format!("80 {} 80 {}", full(0), full(2))),
+            ("2.0.1.10.in-addr.arpa", PTR, full(0)),
+            (&full(2), A, "10.1.0.4".into()),
+            (&full(1), A, "nothing".into()),
+        ] {
+            assert_eq!(ask_in(&directory, name, kind), answer, "{name}");
+        }
+        let app = directory.apps.get_mut(&("shop".into(), "web-all".into())).unwrap();
+        app.pods = [pod(0, 2, false)].into();
+        assert_eq!(ask_in(&directory, "web-all", A), "nothing");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use compact::{BTreeMap, BTreeSet};
 
-use super::{OFFERS_MAX, Slot, offer_message};
+use super::{OFFERS_MAX, Slot, offer_message, order};
 use crate::app::{App, CoordinatorState, PendingOffer, Revision};
 use crate::paths::{BrokenPath, Port};
 use crate::place::{Placement, Tally, affinity};
@@ -64,11 +64,13 @@ impl Turn<'_> {
         let allowed = |number: &u32| quota.is_none_or(|quota| quota.slots.contains(number));
         let waits = !coordination.waits.is_empty() && !quota.is_some_and(|quota| quota.newest);
         let (mut new, mut old) = (Vec::new(), Vec::new());
+        let first_waiting = order::first_waiting(&active.spec, slots);
         for (number, slot) in slots.range(app.slots()).filter(|(number, _)| allowed(number)) {
-            if !slot.live.is_empty() || slot.offered {
+            if !slot.live.is_empty() || slot.offered || (*number >= first_waiting && !slot.is_lost)
+            {
                 continue;
             }
-            if slot.leaving > 0 {
+            if slot.in_the_way > 0 {
                 // Its old pod still runs: a new one beside it is a surge.
                 if extra >= active.spec.surge() {
                     continue;

@@ -9,7 +9,7 @@ use crate::app::{App, CoordinatorState};
 use crate::budget;
 use crate::place::Tally;
 use crate::reason::MoveReason;
-use crate::spec::Spec;
+use crate::spec::{Ordered, Spec};
 use crate::turn::Turn;
 use crate::view::AppKey;
 
@@ -40,7 +40,7 @@ impl Turn<'_> {
             + coordination
                 .offers
                 .keys()
-                .filter(|n| slots.get(n).is_some_and(|s| !s.offered && s.leaving > 0))
+                .filter(|n| slots.get(n).is_some_and(|s| !s.offered && s.in_the_way > 0))
                 .count() as u32;
         // A template that fails in one slot after another backs off as a whole.
         let renew_at = if coordination.failures > 0 { coordination.renew_at } else { 0 };
@@ -53,8 +53,16 @@ impl Turn<'_> {
         let mut tried = slots.values().filter(tried).count();
         let unproven = trial && !coordination.proven(&spec);
         let waits = unproven && tried >= first(&spec);
-        for (number, slot) in slots.range(wanted) {
+        let is_ordered = spec.ordered != Ordered::Never;
+        let mut range = slots.range(wanted);
+        // With an order, the highest slot that has to be updated and is not yet under way.
+        let mut next = None;
+        while let Some((number, slot)) = if is_ordered { range.next_back() } else { range.next() } {
             let [old] = slot.live.as_slice() else { continue };
+            let is_outdated = is_ordered && !old.current && old.ready && !old.draining;
+            if is_outdated && *next.get_or_insert(number) != number {
+                continue;
+            }
             let stays = coordination.kept.contains_key(&old.id);
             // A draining node moves pods with volumes itself.
             let leaves = old.draining && !spec.is_bound_to_node();
@@ -105,7 +113,10 @@ impl Turn<'_> {
                 // might not get an emptied slot back.
                 continue;
             }
-            if waits && before.is_none() && old.ready {
+            // It was started in the version that serves, because the newest has not proved itself.
+            let stands_in = coordination.slots.get(number).is_some_and(|it| it.served_before)
+                && self.wall_ms < old.created_ms.saturating_add(spec.update.ready_within_ms);
+            if waits && before.is_none() && (old.ready || stands_in) {
                 continue;
             }
             let is_update = !old.current && before.is_none();
@@ -118,6 +129,7 @@ impl Turn<'_> {
                     history.served_before = before.is_some();
                 }
                 tried += 1;
+                next.take_if(|next| *next == number);
                 available -= u32::from(old.ready);
                 extra += 1;
             }

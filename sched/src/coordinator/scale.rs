@@ -40,6 +40,10 @@ impl Turn<'_> {
             return;
         }
         app.scale_to(decision.replicas);
+        // Until the newest revision has proved itself, they get the one that serves.
+        for slot in replicas.current..decision.replicas {
+            coordination.slots.entry(slot).or_default().served_before = true;
+        }
         let (from, to, reason) = (replicas.current, decision.replicas, decision.reason);
         self.event(Event::Scaled { app: key.to_string(), from, to, reason });
     }

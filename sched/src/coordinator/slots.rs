@@ -36,6 +36,10 @@ pub(crate) struct Slot {
     pub(crate) live: Vec<RankedClaim>,
     /// Told to stop but not gone.
     pub(crate) leaving: u32,
+    /// Those of them that a new pod has to wait for, unless the surge allows both.
+    pub(crate) in_the_way: u32,
+    /// Its pod has failed, or is on a dead node.
+    pub(crate) is_lost: bool,
     /// Reported failed: `(id, node, reason)`.
     pub(crate) failed: Vec<(String, String, String)>,
     /// Replacement has to wait until then.
@@ -46,7 +50,7 @@ pub(crate) struct Slot {
 impl Slot {
     /// Pods beyond the one it should have.
     pub(super) fn extra(&self) -> u32 {
-        let all = self.live.len() as u32 + self.leaving + u32::from(self.offered);
+        let all = self.live.len() as u32 + self.in_the_way + u32::from(self.offered);
         all.saturating_sub(1)
     }
 
@@ -101,6 +105,7 @@ pub(crate) fn gather(
                 });
             }
         } else if !turn.view.is_live(r) {
+            slot.is_lost = true;
             if let Some(n) = node.filter(|n| n.state == Some(MemberState::Dead)) {
                 // A job can finish on a node that flaps, while a service is of no use there.
                 let since_us = if is_job { n.heard_us } else { n.died_us };
@@ -111,9 +116,13 @@ pub(crate) fn gather(
                 slot.wait_until = slot.wait_until.max(until_us);
             }
         } else if r.state == ClaimState::Failed {
+            slot.is_lost = true;
             slot.failed.push((id.to_owned(), r.node.clone(), r.reason.clone()));
         } else if r.state == ClaimState::Stopping || coordination.stops.contains_key(id) {
             slot.leaving += 1;
+            // Until its node has agreed, it may stay.
+            let waits = || app.spec.as_ref().is_none_or(|spec| spec.waits_for_stops());
+            slot.in_the_way += u32::from(r.state != ClaimState::Stopping || waits());
         } else {
             slot.live.push(RankedClaim {
                 id: id.to_owned(),

@@ -122,6 +122,12 @@ pub struct Container {
     /// See [`host_access`](super::host_access).
     #[serde(default)]
     pub host_access: Vec<String>,
+    /// Run after each start, before the probes.
+    #[serde(default)]
+    pub post_start: Vec<super::Hook>,
+    /// Run before the stop signal, within the grace period.
+    #[serde(default)]
+    pub pre_stop: Vec<super::Hook>,
 }
 
 impl Container {

@@ -35,10 +35,13 @@ pub const CONTENT_LEVEL: u64 = 3;
 /// The level of pod features of this build. 1: host names, aliases, mapped ports, headless
 /// services, probes with headers or TLS, `standby` and `{{ pod.env.NAME }}`. 2: route options and
 /// `[lan]`. 3: host access, `pool` and `unready`. 4: the host access `api`. 5:
-/// [`LONG_LISTS_LEVEL`]. 6: the host access `userns`, and `propagate`.
+/// [`LONG_LISTS_LEVEL`]. 6: [`LIFECYCLE_LEVEL`].
 pub const PODS_LEVEL: u64 = 6;
 /// The level of pod features that reads a spec for which [`Spec::has_long_lists`] holds.
 pub const LONG_LISTS_LEVEL: u64 = 5;
+/// The level of pod features with lifecycle hooks, the host access `userns` and `propagate`. It
+/// also accepts `ordered` and `strict_names`, which no spec demands, as with [`BUDGET_LEVEL`].
+pub const LIFECYCLE_LEVEL: u64 = 6;
 
 /// The features that every node of this build has, whatever its machine and configuration.
 #[must_use]
@@ -282,8 +285,9 @@ impl fmt::Display for Demand {
                 "a Quelea version that supports more than 16 volumes, ports and routes, or more \
                  than 32 mounts, secrets, configs and host names",
             ),
-            Self::Pods(6..) => f.write_str(
-                "a Quelea version that supports the host access `userns`, and `propagate`",
+            Self::Pods(LIFECYCLE_LEVEL..) => f.write_str(
+                "a Quelea version that supports `post_start`, `pre_stop`, `propagate` and the \
+                 host access `userns`",
             ),
             Self::Pods(4) => f.write_str("a Quelea version that supports the host access `api`"),
             Self::Pods(3) => {
@@ -361,7 +365,7 @@ impl Spec {
             list.push(Demand::Pods(LONG_LISTS_LEVEL));
         }
         if self.has_host_access(host_access::USERNS) || self.volumes.iter().any(|it| it.propagate) {
-            list.push(Demand::Pods(6));
+            list.push(Demand::Pods(LIFECYCLE_LEVEL));
         }
         for word in self.host_access.iter().cloned() {
             list.push(Demand::HostAccess { namespace: self.namespace.clone(), word });
@@ -428,6 +432,9 @@ fn container_demands(c: &Container) -> Vec<Demand> {
     let has_request = c.probes().any(|probe| matches!(probe.check, Check::Request { .. }));
     if has_request || c.standby || c.inserted_variables().next().is_some() {
         list.push(Demand::Pods(1));
+    }
+    if !c.post_start.is_empty() || !c.pre_stop.is_empty() {
+        list.push(Demand::Pods(LIFECYCLE_LEVEL));
     }
     list.extend(c.granted_devices().map(|name| Demand::Device(name.to_owned())));
     let raised = INITIAL_RLIMITS

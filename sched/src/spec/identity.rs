@@ -95,7 +95,7 @@ fn split_container<'a>(
         retries, no_retry, deadline_ms, role, backoff, live, start, primary, cpu_max_milli,
         memory_high_bytes, disk_bytes, io, cpuset, hugepages, rlimits, tmpfs, mounts, secrets,
         configs, devices, profile, seccomp, init, exec, ready_after_ms, stdin, groups, log,
-        oom_score_adj, standby, host_access,
+        oom_score_adj, standby, host_access, post_start, pre_stop,
         // Stored specs with `init = true` have the hash of the default and must keep it.
         init_stays: _,
     } = container;
@@ -141,6 +141,8 @@ fn split_container<'a>(
         ("subpaths", subpaths.iter().any(Option::is_some).then(|| encode(&subpaths))),
         ("standby", unless_default(standby)),
         ("host_access", unless_default(host_access)),
+        ("post_start", unless_default(post_start)),
+        ("pre_stop", unless_default(pre_stop)),
     ];
     extensions.extend(later.into_iter().filter_map(|(name, value)| Some((index, name, value?))));
     BaseContainer {
@@ -207,6 +209,9 @@ impl Spec {
             // These decide how many pods run, where and when.
             kind: _, replicas: _, scale: _, parallelism: _, schedule: _, before: _, place: _,
             limits_required: _, files: _, update: _, disruption: _, partition: _, drain_ms: _,
+            ordered: _,
+            // Running pods keep their `/etc/hosts`, which is no reason to replace them.
+            strict_names: _,
             // These route traffic and apply to running pods.
             publish: _, allow: _, serve: _,
         } = self;

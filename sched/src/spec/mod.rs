@@ -27,6 +27,7 @@ pub mod diag;
 mod disruption;
 pub mod expr;
 mod fields;
+mod hook;
 pub mod host_access;
 mod identity;
 pub mod keys;
@@ -56,6 +57,7 @@ pub use demand::{
 pub use diag::Diagnostic;
 pub use disruption::Disruption;
 pub use expr::Expr;
+pub use hook::{HOOKS_MAX, Hook};
 pub use network::{
     Allow, ForwardAuth, IpRange, Lan, PUBLISH_MAX, PathMatch, PeerSelector, Publish, RouteOptions,
     SITE_LABEL, Scheme, Serve, Tls, Web, ip_range,
@@ -105,6 +107,13 @@ pub struct Spec {
     pub place: Place,
     /// The rollout policy.
     pub update: Update,
+    /// Whether its replicas take turns.
+    #[serde(default)]
+    pub ordered: Ordered,
+    /// Names resolve as in Kubernetes and Docker: a pod's own only to its IPv4 address, and
+    /// headless ones only to ready replicas.
+    #[serde(default)]
+    pub strict_names: bool,
     /// See [`disruption_budget`](Self::disruption_budget).
     #[serde(default)]
     pub disruption: Option<Disruption>,
@@ -216,6 +225,18 @@ impl Kind {
     pub fn is_work(self) -> bool {
         matches!(self, Kind::Job | Kind::Cron)
     }
+}
+
+/// When the replicas of a service take turns. With any order, a replica never has two pods.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Ordered {
+    #[default]
+    Never,
+    /// Updates go from the highest slot down.
+    Updates,
+    /// They also start from the lowest slot up, and stop from the highest down.
+    Always,
 }
 
 /// A number of replicas, or a share of them.
@@ -338,6 +359,13 @@ impl Spec {
         } else {
             self.update.max_surge.of(self.replicas)
         }
+    }
+
+    /// Whether a pod counts against the surge until it has ended. Otherwise its successor does not
+    /// wait while it stops.
+    pub(crate) fn waits_for_stops(&self) -> bool {
+        let has_devices = self.containers.peek().iter().any(|c| !c.devices.is_empty());
+        self.surge() == 0 || !self.tolerates_duplicates() || has_devices
     }
 
     /// Slots that may be down during a rollout.

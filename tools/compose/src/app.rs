@@ -252,6 +252,7 @@ impl<'a> Cx<'a> {
         if !before.is_empty() {
             document.top.set("before", before.iter().map(|pod| name(pod)).collect::<Vec<_>>());
         }
+        crate::lifecycle::finish(self.request, key, &mut document, &mut self.notes);
         self.verifier.app(key, lead, &document)
     }
 

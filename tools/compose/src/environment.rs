@@ -49,6 +49,18 @@ pub(crate) fn environment(cx: &mut Cx<'_>, service: &Node) -> Result<Table, Erro
     Ok(Table(entries.map(|(name, value)| (name, templated(&value).into())).collect()))
 }
 
+/// The variables of a hook, from a map or a list of `NAME=VALUE`.
+pub(crate) fn of_hook(node: Option<&Node>) -> Table {
+    let mut table = Table::default();
+    for (name, value) in node.map(Node::entries).unwrap_or_default() {
+        value.scalar().into_iter().for_each(|value| table.set(&name.name, value));
+    }
+    for line in node.map(Node::items).unwrap_or_default().iter().filter_map(Node::scalar) {
+        line.split_once('=').into_iter().for_each(|(name, value)| table.set(name, value));
+    }
+    table
+}
+
 /// The path and text of an entry of `env_file`; `None` for an optional file that is missing.
 fn env_file(cx: &Cx<'_>, item: &Node) -> Result<Option<(PathBuf, String)>, Error> {
     let path = PathBuf::from(item.text_at("path").unwrap_or_default());

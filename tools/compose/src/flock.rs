@@ -29,6 +29,8 @@ pub struct Flock {
     pub is_outdated: bool,
     /// A node would refuse a spec with `[disruption]`.
     pub lacks_budgets: bool,
+    /// A node would refuse a spec with hooks, `ordered` or `strict_names`.
+    pub lacks_lifecycle: bool,
     /// By namespace, the addresses of the pool that no other namespace has.
     pub pool: BTreeMap<String, Vec<std::net::Ipv4Addr>>,
     /// The open ports of all namespaces, such as `80/tcp` or `70-79/udp`, each with its

@@ -273,7 +273,10 @@ impl<'a> Cx<'a> {
         disruption::budgets(self, &mut apps);
         let unmounted = claims::finish(self);
         budget.check(&Default::default())?;
-        let done = apps.into_iter().map(|(it, document)| verifier.app(&it.key(), None, &document));
+        let done = apps.into_iter().map(|(it, mut document)| {
+            crate::lifecycle::finish(self.request, &it.key(), &mut document, &mut self.notes);
+            verifier.app(&it.key(), None, &document)
+        });
         let mut done = done.collect::<Result<Vec<App>, Error>>()?;
         done.append(&mut names);
         Ok((done, unmounted))
@@ -327,6 +330,13 @@ impl<'a> Cx<'a> {
             "Deployment" | "ReplicaSet" | "StatefulSet" => {
                 if let Some(count) = spec.integer_at::<u64>("replicas") {
                     document.top.set("replicas", count);
+                }
+                if object.kind == "StatefulSet" {
+                    let policy = spec.text_at("podManagementPolicy").unwrap_or_default();
+                    document
+                        .top
+                        .set("ordered", if policy == "Parallel" { "updates" } else { "always" });
+                    document.table("update").set("max_unavailable", 1);
                 }
                 self.strategy(object, spec, &mut document);
             }

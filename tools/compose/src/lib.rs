@@ -36,6 +36,7 @@ mod health;
 mod host_access;
 mod kube;
 mod lan;
+mod lifecycle;
 mod load;
 mod merge;
 mod mounts;

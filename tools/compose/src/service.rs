@@ -45,7 +45,7 @@ const ELSEWHERE: [&str; 12] = [
     "volumes_from",
 ];
 /// Compose keys without an equivalent, each with its alternative.
-const LACKING: [(&str, &str); 13] = [
+const LACKING: [(&str, &str); 11] = [
     ("cpu_rt_period", "real-time CPU scheduling is not supported"),
     ("cpu_rt_runtime", "real-time CPU scheduling is not supported"),
     ("credential_spec", "this Windows-only key is not supported"),
@@ -60,9 +60,7 @@ const LACKING: [(&str, &str); 13] = [
         "oom_kill_disable",
         "the OOM killer cannot be disabled; a container that exceeds its memory limit is killed",
     ),
-    ("post_start", "start hooks are not supported; run the command in the entrypoint"),
-    ("pre_start", "start hooks are not supported; run the command in the entrypoint"),
-    ("pre_stop", "stop hooks are not supported; handle the stop signal in the program"),
+    ("pre_start", "this hook is not supported; run the command in the entrypoint"),
     ("provider", "provider services are not supported; only containers can run"),
     ("runtime", "other container runtimes are not supported; the built-in one is used"),
 ];
@@ -184,7 +182,7 @@ fn other(
         "entrypoint" | "command" | "user" | "working_dir" | "healthcheck" | "restart" => {}
         _ if ELSEWHERE.contains(&name) || name.starts_with("x-") => {}
         // Nothing, or a variable that is not set.
-        _ if value.is_null() || value.scalar().is_some_and(|text| text.is_empty()) => {}
+        _ if value.is_null() || (value.literal() == Some("") && value.marks().is_checked) => {}
         // The loader has applied them.
         "profiles" => value.consume(),
         "cgroup" | "uts" | "userns_mode" if text == "host" => {
@@ -226,6 +224,14 @@ fn other(
             cx.notes.add(Weight::Blocker, name, service, &key.at, DOCKER_SOCKET);
         }
         "tty" | "stdin_open" | "use_api_socket" => {}
+        "post_start" | "pre_stop" if !scope.is_init => {
+            crate::lifecycle::compose_hooks(name, value, table)?;
+        }
+        "post_start" | "pre_stop" => {
+            value.consume();
+            let note = "this service runs as an init container, which has no hooks";
+            cx.notes.add(Weight::Lacking, name, service, &key.at, note);
+        }
         "stop_signal" => table.set_in("stop", "signal", text.trim_start_matches("SIG")),
         "stop_grace_period" => table.set_in("stop", "grace", duration(value)?),
         "mem_limit" | "cpus" | "cpu_count" | "cpu_quota" | "cpu_shares" | "shm_size"

@@ -7,6 +7,7 @@ mod edits;
 mod fields;
 mod invalid;
 mod isolation;
+mod lifecycle;
 mod limits;
 mod manifests;
 mod meaning;
@@ -155,6 +156,7 @@ volumes: { data: }
     let expected = [
         r#"app = "shop/web"
 before = ["db"]
+strict_names = true
 
 [[publish]]
 port = 8080
@@ -169,6 +171,7 @@ profile = "compat"
 configs = [{ name = "nginx.conf", path = "/etc/nginx/nginx.conf" }]
 "#,
         r#"app = "shop/db"
+strict_names = true
 
 [[volume]]
 name = "data"

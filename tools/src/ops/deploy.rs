@@ -27,7 +27,7 @@ use client::types::{AppPhase, PlannedApp};
 use client::{Error, ErrorCode, routes};
 use planner::{App, Cause, DesiredState, Removal};
 use records::Submission;
-use sched::spec::demand::{BUDGET_LEVEL, CONTENT_LEVEL, LONG_LISTS_LEVEL};
+use sched::spec::demand::{BUDGET_LEVEL, CONTENT_LEVEL, LIFECYCLE_LEVEL, LONG_LISTS_LEVEL};
 use sched::spec::{Demand, Kind, NetworkAccess};
 
 pub(super) use self::resolve::resolve;
@@ -225,6 +225,7 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
     let lacks = |it: Demand| flock.grants.is_empty() || !flock.grants.iter().all(|has| it.met(has));
     flock.is_outdated = lacks(Demand::Volumes(CONTENT_LEVEL));
     flock.lacks_budgets = lacks(Demand::Scheduling(BUDGET_LEVEL));
+    flock.lacks_lifecycle = lacks(Demand::Pods(LIFECYCLE_LEVEL));
     let options =
         ComposeOptions { flock, stored: lenient.stored, is_final: true, ..args.compose.clone() };
     let bases = set.bases(&options);

@@ -71,6 +71,7 @@ mod shared_limits;
 mod sites;
 mod sizes;
 mod source_objects;
+mod stateful;
 mod support;
 mod sync;
 mod systemd;

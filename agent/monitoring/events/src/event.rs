@@ -177,7 +177,10 @@ Event, EventReason, Type;
     /// A readiness probe fails. The pod gets no new connections until it passes.
     ContainerNotReady: Warning { container: String, error: String }
         = "container {container} is not ready: {error}";
-    /// A liveness or startup probe failed. The restart policy applies.
+    /// A `pre_stop` hook failed, or used up the grace period.
+    ContainerHookFailed: Warning { container: String, error: String }
+        = "container {container} is stopped although {error}";
+    /// A liveness or startup probe, or a `post_start` hook, failed. The restart policy applies.
     ContainerUnhealthy: Warning { container: String, error: String }
         = "stopping the unhealthy container {container}: {error}; its restart policy applies";
     /// A container ignored its stop signal for the whole grace period, or until the time that the
@@ -246,6 +249,9 @@ Event, EventReason, Type;
     PodSupervisorUnreadable: Warning { error: String }
         = "cannot read a message from the pod supervisor: {error}; the pod is replaced \
            automatically";
+    /// The node cannot write to its state directory.
+    PodAddressNotKept: Warning { error: String }
+        = "the replica may get another address after a reboot: {error}";
     /// A pod that outlived its agent has no working network. Restart the app.
     PodAddressOutsideSubnet: Warning { address: String }
         = "the pod's address {address} is outside this node's pod subnet; the pod has no working \

@@ -10,6 +10,7 @@ use sched::{Claim, ClaimRecord};
 
 use super::Network;
 use super::address_queue::app_name;
+use super::replica_addresses::replica_name;
 use crate::events::About;
 use crate::node::{Cluster, Error, Outbox};
 
@@ -49,6 +50,9 @@ impl Network {
         cluster: &Cluster,
     ) -> Result<PodAddr, Error> {
         let addresses = self.addresses.as_mut().ok_or(Error::NoPodSubnet)?;
+        if let Some(kept) = replica_name(pod, cluster).and_then(|it| addresses.allocate_kept(&it)) {
+            return Ok(kept);
+        }
         let addr = addresses.allocate_for(cluster.clock.now_us(), &app_name(pod));
         addr.map_err(|error| Error::PodAddress(error.into()))
     }

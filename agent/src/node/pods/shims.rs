@@ -201,6 +201,9 @@ impl LocalPods {
                 }
                 out.event(about, Event::ContainerUnhealthy { container, error: text });
             }
+            ShimEvent::HookFailed { container, text } => {
+                out.event(about, Event::ContainerHookFailed { container, error: text });
+            }
             ShimEvent::LastLine { container, text } => {
                 if let Some(info) = self.container(&claim, &container) {
                     info.pending.last_output = Some(text).filter(|text| !text.is_empty());

@@ -63,6 +63,7 @@ pub(super) fn changed_entries(
         Some(App {
             aliases: spec.map(|spec| spec.serve.aliases.clone()).unwrap_or_default(),
             is_headless: spec.is_some_and(|spec| spec.serve.headless),
+            is_strict: spec.is_some_and(|spec| spec.serve.headless && spec.strict_names),
             address: cluster.apps.address_of(key),
             ports: spec.into_iter().chain(served).flat_map(sched::Spec::ports).collect(),
             labels: spec.map(|spec| spec.labels.clone()).unwrap_or_default(),

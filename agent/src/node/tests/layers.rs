@@ -30,7 +30,7 @@ fn running_containers_are_measured_one_scan_at_a_time() {
     let now_us = rig.cluster().clock.now_us();
     rig.node.usage.tick(
         now_us + 3_600_000_000,
-        &rig.node.pods,
+        &mut rig.node.pods,
         &rig.node.cluster,
         &mut rig.node.out,
     );
@@ -38,7 +38,7 @@ fn running_containers_are_measured_one_scan_at_a_time() {
     measured(&mut rig, UsageScan::default());
     rig.node.usage.tick(
         now_us + 3_600_000_000,
-        &rig.node.pods,
+        &mut rig.node.pods,
         &rig.node.cluster,
         &mut rig.node.out,
     );

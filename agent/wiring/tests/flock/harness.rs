@@ -69,6 +69,10 @@ pub(crate) struct Flock {
     specs: BTreeMap<(String, String), AppVersion>,
     /// Starts emitted so far: `(time, node, pod)`.
     pub(crate) starts: Vec<(u64, String, String)>,
+    /// The same for stops.
+    pub(crate) stops: Vec<(u64, String, String)>,
+    /// How long a pod takes to stop.
+    pub(crate) stop_us: u64,
     /// Images of which every start fails.
     pub(crate) broken: Vec<String>,
     /// Images whose pods run and never get ready.
@@ -137,6 +141,8 @@ impl Flock {
             specs: BTreeMap::new(),
             starts: Vec::new(),
             broken: Vec::new(),
+            stops: Vec::new(),
+            stop_us: 50 * MS,
             never_ready: Vec::new(),
             short_lived: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -652,7 +658,11 @@ impl Shell for Turn<'_> {
     }
 
     fn stop(&mut self, claim: String, _: u64) {
-        self.flock.later(50 * MS, self.node, Ev::Pod { claim, observed: PodObservation::Gone });
+        let Flock { nodes, stops, now, stop_us, .. } = self.flock;
+        let pod = nodes[self.node].pods.get(&claim);
+        stops.extend(pod.map(|pod| (*now, self.node.to_owned(), pod.pod_name())));
+        let after_us = *stop_us;
+        self.flock.later(after_us, self.node, Ev::Pod { claim, observed: PodObservation::Gone });
     }
 
     fn decided(&mut self, event: Event) {

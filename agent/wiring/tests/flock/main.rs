@@ -12,6 +12,7 @@ mod maintenance;
 mod memory;
 mod named_volumes;
 mod network_volumes;
+mod order;
 mod outages;
 mod placement;
 mod plans;

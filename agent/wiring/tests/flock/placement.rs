@@ -3,7 +3,7 @@
 use compact::{BTreeMap, BTreeSet};
 use sched::autoscale::Load;
 use sched::quota::Quota;
-use sched::{Event, Input};
+use sched::{Event, Input, Spec};
 
 use crate::harness::{Flock, MS, S, app};
 
@@ -86,7 +86,8 @@ fn anti_affinity_binds_the_other_app_and_separates_running_pods() {
     flock.run(5 * S);
     assert!(nodes_of(&flock, "a").is_disjoint(&nodes_of(&flock, "b")));
     flock.submit(&app("c", "replicas = 4", "[place]\napart = [\"a\"]"), false);
-    flock.run(30 * S);
+    // The second move waits until the nodes' promises are capped by the new distribution.
+    flock.run(45 * S);
     assert!(nodes_of(&flock, "a").is_disjoint(&nodes_of(&flock, "c")), "{:?}", flock.on("c"));
     flock.whole("c", 4);
 }
@@ -261,6 +262,19 @@ fn load(flock: &mut Flock, seconds: u64, cpu_milli: u64) {
 const SCALE: &str = "cpu = 0.5\n[scale]\nmin = 2\nmax = 10\ncpu = \"50%\"\ndown_after = \"60s\"";
 
 #[test]
+fn the_serving_version_scales_up_while_an_update_is_stuck() {
+    let mut flock = Flock::new(3, 1);
+    flock.submit(&app("web", "", SCALE), false);
+    load(&mut flock, 4, 500);
+    let mut stuck = Spec::clone(&app("web", "", SCALE));
+    stuck.containers[0].image = "stuck".into();
+    flock.never_ready.push("stuck".into());
+    flock.update(&stuck.into());
+    load(&mut flock, 20, 1_500);
+    assert_eq!(flock.ready("web"), 6);
+}
+
+#[test]
 fn replicas_follow_the_load_and_survive_their_coordinator() {
     let mut flock = Flock::new(4, 1);
     flock.submit(&app("web", "", SCALE), false);
@@ -283,15 +297,15 @@ fn replicas_follow_the_load_and_survive_their_coordinator() {
 }
 
 #[test]
-fn an_update_keeps_the_replica_count_and_suspends_scaling() {
+fn an_update_keeps_the_replica_count_and_scales_only_up() {
     let mut flock = Flock::new(3, 1);
     flock.submit(&app("web", "", SCALE), false);
     load(&mut flock, 20, 990);
     let slow = format!("env = {{ V = \"2\" }}\n{SCALE}\n[update]\nwatch = \"20s\"");
     flock.update(&app("web", "", &slow));
-    let desired = |flock: &Flock| flock.why("web").desired;
-    load(&mut flock, 30, 1980);
-    assert_eq!(desired(&flock), 4);
+    assert_eq!(flock.why("web").desired, 4);
+    load(&mut flock, 10, 1980);
+    assert_eq!(flock.why("web").desired, 8);
     load(&mut flock, 40, 1980);
     flock.whole("web", 8);
 }

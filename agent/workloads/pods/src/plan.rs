@@ -359,11 +359,10 @@ impl Plan {
             (None, Some((short, _))) => format!("{host} {short}"),
             (None, None) => host.clone(),
         };
-        let mut text = format!(
-            "127.0.0.1 localhost\n::1 localhost ip6-localhost\n{} {name}\n{} {name}\n",
-            self.addresses()[0],
-            self.addresses()[1]
-        );
+        let mut text = "127.0.0.1 localhost\n::1 localhost ip6-localhost\n".to_owned();
+        for ip in self.addresses().iter().take(if self.claim.spec.strict_names { 1 } else { 2 }) {
+            text.push_str(&format!("{ip} {name}\n"));
+        }
         for (name, ip) in &self.claim.spec.hosts {
             let ip =
                 if *ip == host_access::GATEWAY_PLACEHOLDER { self.gateway().into() } else { *ip };

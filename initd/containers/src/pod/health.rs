@@ -1,4 +1,4 @@
-//! Health checks of a container.
+//! Health checks and lifecycle hooks of a container.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +31,20 @@ impl Probe {
             successes: 1,
         }
     }
+}
+
+/// What is done once after a container's start, or before its stop signal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LifecycleHook {
+    /// `None` only waits for `sleep_ms`.
+    pub action: Option<Check>,
+    pub sleep_ms: u32,
+    /// For a command; empty is the container's.
+    pub user: String,
+    /// For a command; empty is the container's.
+    pub workdir: String,
+    /// Added to the container's environment, for a command.
+    pub env: Vec<(String, String)>,
 }
 
 /// The kind of check.

@@ -1,16 +1,16 @@
-//! Runs health checks and describes their results.
+//! Runs health checks and the actions of lifecycle hooks, and describes their results.
 
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use rustix::fs::Mode;
 
 use super::container::log_pipe;
-use super::core::{Input, ProbeKind};
+use super::core::{Input, ProbeKind, Stage};
 use super::listeners;
 use super::shell::{Owner, Shell};
 use super::wire::{Exit, Reply};
 use crate::launch::{ExecFault, Failure, Step};
-use crate::pod::{Check, ContainerSpec, Probe};
+use crate::pod::{Check, ContainerSpec, LifecycleHook, Probe};
 use crate::probe::{CheckRequest, Fault, Progress, TcpCheck};
 
 /// Bytes kept of what a check's program writes: enough for its last line.
@@ -60,8 +60,10 @@ impl CheckOutput {
 /// The last failure of each probe, until it passes.
 #[derive(Default)]
 pub(super) struct Checks {
-    faults: [Option<Fault>; 4],
-    pub(super) outputs: [Option<CheckOutput>; 4],
+    faults: [Option<Fault>; 5],
+    pub(super) outputs: [Option<CheckOutput>; 5],
+    /// The latest hook with an action, and its index.
+    pub(super) hook: Option<(Stage, usize)>,
     /// The last reported reason why the container is not ready.
     told: String,
 }
@@ -77,6 +79,7 @@ fn probe(spec: &ContainerSpec, probe_kind: ProbeKind) -> Option<&Probe> {
         ProbeKind::Live => spec.live.as_ref(),
         ProbeKind::Start => spec.start.as_ref(),
         ProbeKind::Primary => spec.primary.as_ref(),
+        ProbeKind::Hook => None,
     }
 }
 
@@ -107,12 +110,24 @@ fn port(check: &Check) -> Option<u16> {
 }
 
 impl Shell {
-    pub(super) fn begin_check(&mut self, i: usize, probe_kind: ProbeKind) -> Option<Input> {
+    /// What a probe or the latest hook does. Only a hook has a user, a directory and variables.
+    fn check(&self, i: usize, probe_kind: ProbeKind) -> Option<(&Check, Option<&LifecycleHook>)> {
         let spec = self.spec.containers.get(i)?;
-        let probe = probe(spec, probe_kind)?;
+        if probe_kind != ProbeKind::Hook {
+            return Some((&probe(spec, probe_kind)?.check, None));
+        }
+        let hook = match self.containers.get(i)?.checks.hook? {
+            (Stage::PostStart, index) => spec.post_start.get(index)?,
+            (Stage::PreStop, index) => spec.pre_stop.get(index)?,
+        };
+        Some((hook.action.as_ref()?, Some(hook)))
+    }
+
+    pub(super) fn begin_check(&mut self, i: usize, probe_kind: ProbeKind) -> Option<Input> {
+        let (check, hook) = self.check(i, probe_kind)?;
         let bad = Some(Input::Checked(i, probe_kind, false));
         let start = |port, ask| TcpCheck::start(&self.spec.addresses, port, ask);
-        let started = match &probe.check {
+        let started = match check {
             Check::Http { port, path } => {
                 start(*port, CheckRequest::Http { path, headers: &[], tls: false })
             }
@@ -123,11 +138,11 @@ impl Shell {
             Check::Grpc { port, service } => start(*port, CheckRequest::Grpc { service }),
             Check::Exec { argv } => {
                 let exec = super::ExecSpec {
-                    container: spec.name.clone(),
+                    container: self.name(i),
                     argv: argv.clone(),
-                    env: Vec::new(),
-                    workdir: String::new(),
-                    user: String::new(),
+                    env: hook.map(|it| it.env.clone()).unwrap_or_default(),
+                    workdir: hook.map(|it| it.workdir.clone()).unwrap_or_default(),
+                    user: hook.map(|it| it.user.clone()).unwrap_or_default(),
                 };
                 let stdio = self.check_stdio(i, probe_kind);
                 return match self.join(Owner::Check(i, probe_kind), &exec, stdio, false) {
@@ -182,16 +197,19 @@ impl Shell {
 
     /// Describes a probe's last failure, with advice.
     pub(super) fn describe_check(&self, i: usize, probe_kind: ProbeKind) -> String {
-        let kind = match probe_kind {
-            ProbeKind::Ready => "ready",
-            ProbeKind::Live => "live",
-            ProbeKind::Start => "start",
-            ProbeKind::Primary => "primary",
+        let hook = self.containers.get(i).and_then(|c| c.checks.hook);
+        let kind = match (probe_kind, hook) {
+            (ProbeKind::Ready, _) => "`ready` probe",
+            (ProbeKind::Live, _) => "`live` probe",
+            (ProbeKind::Start, _) => "`start` probe",
+            (ProbeKind::Primary, _) => "`primary` probe",
+            (ProbeKind::Hook, Some((Stage::PreStop, _))) => "`pre_stop` hook",
+            (ProbeKind::Hook, _) => "`post_start` hook",
         };
-        let check = self.spec.containers.get(i).and_then(|c| Some(&probe(c, probe_kind)?.check));
+        let check = self.check(i, probe_kind).map(|(check, _)| check);
         let fault = self.containers.get(i).and_then(|c| c.checks.faults.get(probe_kind as usize));
         let (Some(check), Some(Some(fault))) = (check, fault) else {
-            return format!("`{kind}` probe failed");
+            return format!("{kind} failed");
         };
         let got = match fault {
             Fault::Refused => {
@@ -202,7 +220,7 @@ impl Shell {
             }
             other => plain(&other.to_string()),
         };
-        format!("`{kind}` probe ({}) failed: {got}", name(check))
+        format!("{kind} ({}) failed: {got}", name(check))
     }
 
     /// Reports why a container is not ready, unless the reason is unchanged.

@@ -9,12 +9,15 @@
 //! ```
 //!
 //! Start: init containers and sidecars in the order of the spec, each init container to its end;
-//! then all main ones. Stop: main ones together, then sidecars in reverse order, one after the
-//! other.
+//! then all main ones. Each waits for the `post_start` hooks of those before it. Stop: main ones
+//! together, then sidecars in reverse order, one after the other.
 
 mod health;
+mod lifecycle;
 
 use health::Health;
+pub use lifecycle::Stage;
+use lifecycle::{RunningHook, Sleeps};
 
 use crate::pod::{ContainerSpec, Kind, PodSpec, Probe, Restart};
 use crate::shim::wire::{ContainerState, Exit, PodPhase};
@@ -33,11 +36,13 @@ pub enum ProbeKind {
     Start,
     /// Whether this replica is the primary.
     Primary,
+    /// The action of a lifecycle hook, which runs once.
+    Hook,
 }
 
-/// In the order of [`Container::checks`].
-pub(super) const CHECKS: [ProbeKind; 4] =
-    [ProbeKind::Ready, ProbeKind::Live, ProbeKind::Start, ProbeKind::Primary];
+/// In the order of [`Container::checks`], which has none for hooks.
+pub(super) const CHECKS: [ProbeKind; 5] =
+    [ProbeKind::Ready, ProbeKind::Live, ProbeKind::Start, ProbeKind::Primary, ProbeKind::Hook];
 
 /// An event. The `usize` is the container's index in the spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +76,13 @@ pub enum Output {
     /// Kill everything in it.
     Kill(usize),
     Check(usize, ProbeKind),
+    /// Run the action of the hook at this index, as a check of [`ProbeKind::Hook`].
+    Hook(usize, Stage, usize),
+    /// Report that a `pre_stop` hook has failed, or has used up the grace period.
+    HookFailed {
+        container: usize,
+        is_late: bool,
+    },
     /// Cancel a check that may be running.
     CancelCheck(usize, ProbeKind),
     /// Cancel a check that has timed out.
@@ -102,7 +114,7 @@ pub enum Output {
         container: usize,
         grace_ms: u32,
     },
-    /// Report that the liveness or startup probe has failed.
+    /// Report that the liveness or startup probe, or a `post_start` hook, has failed.
     Unhealthy(usize, ProbeKind),
     /// Report that the container exceeded its deadline and is being stopped.
     DeadlineExceeded(usize),
@@ -147,6 +159,8 @@ struct Container {
     /// The last result of its `primary` probe.
     primary: bool,
     checks: [Option<Health>; 4],
+    sleeps: Sleeps,
+    hook: Option<RunningHook>,
     starts: u32,
     /// Failures since the last long run: the exponent of the backoff.
     failures: u32,
@@ -175,6 +189,15 @@ pub struct Supervisor {
     primary: bool,
 }
 
+impl Container {
+    /// Whether its `post_start` hooks run, or are about to.
+    fn awaits_hooks(&self) -> bool {
+        let [post_start, _] = &self.sleeps;
+        self.hook.is_some_and(|hook| hook.stage == Stage::PostStart)
+            || (self.state == State::Starting && !post_start.is_empty())
+    }
+}
+
 fn us(ms: u32) -> u64 {
     u64::from(ms) * 1000
 }
@@ -201,6 +224,8 @@ impl Supervisor {
             primary_probe: c.primary.clone(),
             primary: false,
             checks: [None, None, None, None],
+            sleeps: lifecycle::sleeps([&c.post_start, &c.pre_stop]),
+            hook: None,
             starts: 0,
             failures: 0,
             unhealthy: false,
@@ -228,6 +253,7 @@ impl Supervisor {
             Input::LaunchFailed(i) => self.launch_failed(i, now_us, out),
             Input::Exited(i, exit) => self.exited(i, exit, now_us, out),
             Input::NeedsPid1(i, exit) => self.needs_pid_1(i, exit, now_us, out),
+            Input::Checked(i, ProbeKind::Hook, ok) => self.hook_ended(i, ok, now_us, out),
             Input::Checked(i, probe_kind, ok) => self.checked(i, probe_kind, ok, now_us, out),
             Input::Stop { grace_ms } => {
                 self.stopping = true;
@@ -268,7 +294,8 @@ impl Supervisor {
             };
             let checks = c.checks.iter().flatten().map(|h| h.at_us);
             let late = c.deadline_us.filter(|_| matches!(c.state, State::Running { .. }));
-            state.into_iter().chain(checks).chain(c.ready_at_us).chain(late).min()
+            let sleep = c.hook.and_then(|hook| hook.until_us);
+            [state, c.ready_at_us, late, sleep].into_iter().flatten().chain(checks).min()
         };
         self.containers.iter().filter_map(of).min()
     }
@@ -341,6 +368,13 @@ impl Supervisor {
         }
         c.state = State::Running { since_us: now_us };
         out.push(Output::Started(i));
+        self.run_hook(i, (Stage::PostStart, 0), now_us, out);
+    }
+
+    fn begin_probes(&mut self, i: usize, now_us: u64, out: &mut Vec<Output>) {
+        let Some(c) = self.containers.get_mut(i) else { return };
+        // The time that probes allow for a start begins after the hooks.
+        c.state = State::Running { since_us: now_us };
         match &c.start_probe {
             Some(probe) => {
                 c.checks = [None, None, Some(Health::new(probe, ProbeKind::Start, now_us)), None];
@@ -392,8 +426,11 @@ impl Supervisor {
     }
 
     fn forget_checks(&mut self, i: usize, out: &mut Vec<Output>) {
-        let checks = self.containers.get_mut(i).into_iter().flat_map(|c| &mut c.checks);
-        for (probe_kind, check) in CHECKS.into_iter().zip(checks) {
+        let Some(c) = self.containers.get_mut(i) else { return };
+        if c.hook.take().is_some() {
+            out.push(Output::CancelCheck(i, ProbeKind::Hook));
+        }
+        for (probe_kind, check) in CHECKS.into_iter().zip(&mut c.checks) {
             if check.take().is_some_and(|h| h.running) {
                 out.push(Output::CancelCheck(i, probe_kind));
             }
@@ -433,7 +470,8 @@ impl Supervisor {
         Some(u32::try_from(wait_ms).unwrap_or(u32::MAX))
     }
 
-    /// Sends the stop signal, and schedules the kill for the end of the grace period.
+    /// Runs the `pre_stop` hooks, sends the stop signal, and schedules the kill for the end of the
+    /// grace period.
     fn stop_one(&mut self, i: usize, now_us: u64, out: &mut Vec<Output>) {
         let grace = self.grace_ms;
         let Some(c) = self.containers.get_mut(i) else { return };
@@ -446,14 +484,14 @@ impl Supervisor {
             out.push(Output::Kill(i));
         } else {
             c.state = State::Stopping { kill_at_us: now_us + grace_us };
-            c.signalled_us = Some(now_us);
-            out.push(Output::Signal(i, c.stop.signal));
+            self.run_hook(i, (Stage::PreStop, 0), now_us, out);
         }
     }
 
     /// Handles expired deadlines.
     fn due(&mut self, now_us: u64, out: &mut Vec<Output>) {
         for i in 0..self.containers.len() {
+            self.hooks_due(i, now_us, out);
             let Some(c) = self.containers.get_mut(i) else { continue };
             match c.state {
                 State::Stopping { kill_at_us } if kill_at_us <= now_us => {
@@ -496,7 +534,7 @@ impl Supervisor {
             }
             let passed = match c.kind {
                 Kind::Init => c.state == State::Done,
-                _ => c.starts > 0 || c.state == State::Done,
+                _ => (c.starts > 0 || c.state == State::Done) && !c.awaits_hooks(),
             };
             if !passed {
                 before_mains = false;
@@ -506,10 +544,13 @@ impl Supervisor {
         if !before_mains {
             return;
         }
-        for (i, c) in self.containers.iter_mut().enumerate() {
-            if c.kind == Kind::Main && c.state == State::Waiting {
+        for (i, c) in self.containers.iter_mut().enumerate().filter(|(_, c)| c.kind == Kind::Main) {
+            if c.state == State::Waiting {
                 c.state = State::Starting;
                 out.push(Output::Launch(i));
+            }
+            if c.awaits_hooks() {
+                break;
             }
         }
     }

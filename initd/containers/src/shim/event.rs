@@ -38,6 +38,11 @@ pub enum Event {
         container: String,
         text: String,
     },
+    /// A `pre_stop` hook has failed. The stop goes on.
+    HookFailed {
+        container: String,
+        text: String,
+    },
     /// Whether the pod is the primary.
     Primary(bool),
     Exited {
@@ -160,6 +165,7 @@ pub(super) fn event_of(reply: Reply, fds: Vec<OwnedFd>) -> Option<Event> {
             Event::Ready { container, ready, pod_ready }
         }
         Reply::Primary(primary) => Event::Primary(primary),
+        Reply::HookFailed { container, text } => Event::HookFailed { container, text },
         Reply::NotReady { container, text } => Event::NotReady { container, text },
         Reply::Exited { container, exit, restart_in_ms } => {
             Event::Exited { container, exit, restart_in_ms }

@@ -217,6 +217,17 @@ impl Shell {
             Output::Signal(i, signal) => self.send_stop_signal(i, signal),
             Output::Kill(i) => return self.kill(i),
             Output::Check(i, probe_kind) => return self.begin_check(i, probe_kind),
+            Output::Hook(i, stage, index) => {
+                self.containers.get_mut(i)?.checks.hook = Some((stage, index));
+                return self.begin_check(i, ProbeKind::Hook);
+            }
+            Output::HookFailed { container: i, is_late } => {
+                let text = match is_late {
+                    true => "the `pre_stop` hooks did not end within the grace period".to_owned(),
+                    false => self.describe_check(i, ProbeKind::Hook),
+                };
+                self.broadcast(&Reply::HookFailed { container: self.name(i), text });
+            }
             Output::CancelCheck(i, probe_kind) => self.cancel_check(i, probe_kind),
             Output::CheckTimedOut(i, probe_kind) => self.check_timed_out(i, probe_kind),
             Output::NotReady(i, probe_kind) => self.report_unready(i, probe_kind),

@@ -144,6 +144,11 @@ pub enum Reply {
         container: String,
         text: String,
     },
+    /// A `pre_stop` hook has failed. The stop goes on.
+    HookFailed {
+        container: String,
+        text: String,
+    },
 }
 
 /// Something about a container that its operator should know.

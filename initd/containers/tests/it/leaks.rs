@@ -129,8 +129,13 @@ fn one_pod(bed: &mut Bed, round: usize) {
             spec.host_network = false;
         }
         2 => {
-            spec.volumes =
-                vec![Volume { name: "v".into(), size_bytes: 1 << 16, mode: 0o777, owner: (0, 0) }];
+            spec.volumes = vec![Volume {
+                name: "v".into(),
+                size_bytes: 1 << 16,
+                mode: 0o777,
+                owner: (0, 0),
+                is_shared: false,
+            }];
             let volumes = vec![VolumeMount {
                 subpath: None,
                 volume: "v".into(),

@@ -144,6 +144,13 @@ pub const SPEC: Section = Section {
             "domainname = \"db.shop.svc.cluster.local\"",
         ),
         key(
+            "strict_names",
+            "Names resolve as in Kubernetes and Docker: a pod's own only to its IPv4 address, and \
+             those of a `headless` service only to ready replicas. Default: false, but true in \
+             converted files.",
+            "strict_names = true",
+        ),
+        key(
             "drain",
             "How long a terminating replica may take to finish its open connections before it \
              gets the stop signal, up to a day. Default: 5s.",
@@ -196,6 +203,14 @@ pub const SPEC: Section = Section {
             "update",
             "How a new version replaces the old one: see [update].",
             "update = { max_surge = 1 }",
+        ),
+        key(
+            "ordered",
+            "`always`: replicas start from the lowest index up, each once all lower ones are \
+             ready, and they are updated and stopped from the highest down, as a StatefulSet's. \
+             `updates`: only updates have that order. With either, a replica never has two pods. \
+             Default: `never`.",
+            "ordered = \"always\"",
         ),
         key(
             "disruption",

@@ -110,6 +110,19 @@ pub const CONTAINER: Section = Section {
             "The stop signal and grace period. `quelea app spec --help stop` lists the keys.",
             "stop = { signal = \"QUIT\", grace = \"30s\" }",
         ),
+        key(
+            "post_start",
+            "Hooks that run after each start, one after the other. Probes and later containers \
+             wait for them. If one fails, the container is stopped and its restart policy applies.",
+            "post_start = [{ exec = [\"/register\"] }]",
+        ),
+        key(
+            "pre_stop",
+            "Hooks that run before the stop signal, one after the other, within `stop.grace`. If \
+             they use it up, the program still gets the signal and 2s. They have the same keys as \
+             `post_start`.",
+            "pre_stop = [{ http = \":8080/quit\" }, { sleep = \"10s\" }]",
+        ),
         key("ports", "Named ports that the container listens on.", "ports = { http = 80 }"),
         key(
             "ready",
@@ -315,6 +328,50 @@ pub const STOP: Section = Section {
     ],
     later: &[],
 };
+
+/// A hook in `post_start` of a container.
+pub const POST_START: Section = Section {
+    name: "`post_start`",
+    what: "A lifecycle hook: one of exec, http, https or sleep. `pre_stop` has the same keys.",
+    place: Place::Container,
+    keys: &[
+        key(
+            "exec",
+            "A command in the container, which must exit with 0.",
+            "post_start = [{ exec = [\"/register\"] }]",
+        ),
+        key(
+            "http",
+            "HTTP GET of `:PORT/PATH`, which must give a status from 200 to 399.",
+            "post_start = [{ http = \":8080/warm-up\" }]",
+        ),
+        key("https", "As `http`, over TLS.", "post_start = [{ https = \":8443/warm-up\" }]"),
+        key(
+            "headers",
+            "Headers of that request.",
+            "post_start = [{ http = \":80/\", headers = { Host = \"admin\" } }]",
+        ),
+        key("sleep", "Waits for this long.", "post_start = [{ sleep = \"10s\" }]"),
+        key(
+            "user",
+            "The command's user. Default: the container's.",
+            "post_start = [{ exec = [\"/register\"], user = \"root\" }]",
+        ),
+        key(
+            "workdir",
+            "The command's working directory. Default: the container's.",
+            "post_start = [{ exec = [\"/register\"], workdir = \"/data\" }]",
+        ),
+        key(
+            "env",
+            "Further environment variables of the command.",
+            "post_start = [{ exec = [\"/register\"], env = { MODE = \"up\" } }]",
+        ),
+    ],
+    later: &[],
+};
+/// A hook in `pre_stop` of a container.
+pub const PRE_STOP: Section = Section { name: "`pre_stop`", ..POST_START };
 
 const PROBE: &[Key] = &[
     key(

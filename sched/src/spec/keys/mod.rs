@@ -60,12 +60,13 @@ const fn key(name: &'static str, what: &'static str, example: &'static str) -> K
 }
 
 /// The sections of the reference. `live`, `start` and `primary` are covered by `ready`, `configs`
-/// by `secrets`, `apart` by `with`.
-pub const SECTIONS: [&Section; 25] = [
+/// by `secrets`, `apart` by `with`, `pre_stop` by `post_start`.
+pub const SECTIONS: [&Section; 26] = [
     &SPEC,
     &CONTAINER,
     &READY,
     &STOP,
+    &POST_START,
     &BACKOFF,
     &LOG,
     &IO,

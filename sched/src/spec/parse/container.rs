@@ -4,7 +4,7 @@ use toml::Spanned;
 use toml::de::DeValue;
 
 use super::{
-    DAY_MS, arguments, argv, devices, duration, limits, name, path, plain, probe,
+    DAY_MS, arguments, argv, devices, duration, hook, limits, name, path, plain, probe,
     refuse_command_line, required, security, size, values,
 };
 use crate::spec::fields::{At, Cx, Table, integer};
@@ -179,6 +179,8 @@ fn container(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Option<Container> {
         stdin: stdin(cx, table),
         host_access: super::host_access::words(cx, table),
         standby: table.boolean(cx, "standby").unwrap_or(false),
+        post_start: hook::hooks(cx, table, "post_start"),
+        pre_stop: hook::hooks(cx, table, "pre_stop"),
     };
     known_variables(cx, table, &container);
     probe::fits_role(cx, table, &container);
@@ -328,7 +330,7 @@ pub(super) fn signal(text: &str) -> Result<String, ValueError> {
     }
 }
 
-fn workdir(text: &str) -> Result<String, ValueError> {
+pub(super) fn workdir(text: &str) -> Result<String, ValueError> {
     let fine = text.starts_with('/') && text.len() <= super::STRING_MAX && !text.contains('\0');
     fine.then(|| text.to_owned()).ok_or_else(|| ValueError::Workdir(text.to_owned()))
 }
@@ -412,7 +414,11 @@ fn log(cx: &mut Cx<'_>, table: &Table<'_, '_>) -> Log {
     }
 }
 
-fn env_value(cx: &mut Cx<'_>, key: &str, value: &Spanned<DeValue<'_>>) -> Option<String> {
+pub(super) fn env_value(
+    cx: &mut Cx<'_>,
+    key: &str,
+    value: &Spanned<DeValue<'_>>,
+) -> Option<String> {
     let fine_key = !key.is_empty() && !key.contains(['=', '\0']) && key.len() <= 255;
     if !fine_key {
         cx.error(value.span(), format!("`{key}` is not a valid environment variable name"));

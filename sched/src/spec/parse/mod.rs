@@ -2,6 +2,7 @@
 
 mod container;
 mod devices;
+mod hook;
 mod host_access;
 mod limits;
 mod named_volume;
@@ -158,6 +159,8 @@ fn document(cx: &mut Cx<'_>, root: &DeTable<'_>) -> Option<Spec> {
         containers: containers.into(),
         place,
         update,
+        ordered: place::ordered(cx, &top, kind),
+        strict_names: top.boolean(cx, "strict_names").unwrap_or(false),
         disruption,
         partition,
         volumes,

@@ -7,9 +7,9 @@ use super::{DAY_MS, duration, label, name, required, selector_lint};
 use crate::spec::fields::{At, Cx, Table};
 use crate::spec::shape::ValueType;
 use crate::spec::{
-    AFFINITIES_MAX, Affinity, Amount, Canary, Disruption, Expr, Kind, OnFailure, PRIORITY_MAX,
-    Partition, PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update, ValueError, keys,
-    units,
+    AFFINITIES_MAX, Affinity, Amount, Canary, Disruption, Expr, Kind, OnFailure, Ordered,
+    PRIORITY_MAX, Partition, PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update,
+    ValueError, keys, units,
 };
 
 pub(super) fn place(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Place {
@@ -237,6 +237,15 @@ pub(super) fn update(cx: &mut Cx<'_>, top: &Table<'_, '_>, place: &Place) -> Upd
         cx.error_help(table.span.clone(), message, "set max_unavailable = 1");
     }
     update
+}
+
+pub(super) fn ordered(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Ordered {
+    let words =
+        [("never", Ordered::Never), ("updates", Ordered::Updates), ("always", Ordered::Always)];
+    if let Some(value) = top.get("ordered").filter(|_| kind != Kind::Service) {
+        cx.error_help(value.span(), "only a service can be `ordered`", "remove `ordered`");
+    }
+    top.word(cx, "ordered", &words, &[]).unwrap_or_default()
 }
 
 pub(super) fn disruption(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Option<Disruption> {

@@ -29,12 +29,7 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
         );
         cx.error(probe.span.clone(), message);
     }
-    let check = match found.first().copied() {
-        Some("exec") => exec(cx, &probe),
-        Some(kind) => probe.read(cx, kind, |text| network(kind, text)),
-        None => None,
-    };
-    let check = check.map(|check| with_headers(cx, &probe, check));
+    let check = found.first().and_then(|kind| check(cx, &probe, kind));
     let default = |ready: u32, start: u32| if key == "start" { start } else { ready };
     let every_ms = duration(cx, &probe, "every", 100, DAY_MS);
     // `primary` runs more often, because a failover waits for it.
@@ -53,6 +48,15 @@ pub(super) fn probe(cx: &mut Cx<'_>, table: &Table<'_, '_>, key: &'static str) -
         cx.error(value.span(), message);
     }
     Some(Probe { check: check?, every_ms, timeout_ms, fail, pass, start_grace_ms })
+}
+
+/// Parses the check under the key `kind`.
+pub(super) fn check(cx: &mut Cx<'_>, table: &Table<'_, '_>, kind: &str) -> Option<Check> {
+    let check = match kind {
+        "exec" => exec(cx, table),
+        _ => table.read(cx, kind, |text| network(kind, text)),
+    };
+    Some(with_headers(cx, table, check?))
 }
 
 /// Adds `headers` and TLS to an HTTP check. A plain one keeps the form that older nodes hash.
@@ -161,17 +165,18 @@ fn suggestion(text: &str) -> Option<String> {
     }
 }
 
-/// Refuses probes on an init container, which only runs to completion.
+/// Refuses probes and hooks on an init container, which only runs to completion.
 pub(super) fn fits_role(cx: &mut Cx<'_>, table: &Table<'_, '_>, container: &Container) {
     if container.role != Role::Init {
         return;
     }
-    for key in ["ready", "live", "start", "primary"] {
+    for key in ["ready", "live", "start", "primary", "post_start", "pre_stop"] {
         if let Some(value) = table.get(key) {
+            let what = if key.contains('_') { "hook" } else { "probe" };
             cx.error(
                 value.span(),
                 format!(
-                    "an init container cannot have a `{key}` probe: it only runs to completion"
+                    "an init container cannot have a `{key}` {what}: it only runs to completion"
                 ),
             );
         }

@@ -103,10 +103,9 @@ pub(super) fn container(
             "tty" | "stdin" => {}
             "securityContext" => {}
             "lifecycle" => {
-                if let Some(hook) = value.get("preStop").filter(|hook| only_sleeps(hook)) {
-                    // A leaving replica already gets no new connections before its stop signal.
-                    hook.consume();
-                    cx.needless("preStop: sleep");
+                for (theirs, ours) in [("postStart", "post_start"), ("preStop", "pre_stop")] {
+                    let hook = value.get(theirs).and_then(|it| hook(it, node, &cx.index.budget));
+                    hook.into_iter().for_each(|hook| table.push(ours, hook));
                 }
             }
             _ if NEEDLESS.contains(&name) => {
@@ -177,12 +176,46 @@ fn host_ports(cx: &mut Cx<'_>, pod: &Pod<'_>, list: &Node, document: &mut Docume
     }
 }
 
+/// The `port` of a probe or a hook.
+fn port(of: &Node, container: &Node) -> Option<u16> {
+    let text = of.get("port")?.scalar()?;
+    named_ports(container).get(&text).copied().or_else(|| text.parse().ok())
+}
+
+/// The `httpGet` of a probe or a hook.
+fn http_get(node: &Node, container: &Node, budget: &Budget) -> Option<Table> {
+    let http = node.get("httpGet")?;
+    let port = port(http, container)?;
+    let path = http.get("path").and_then(Node::scalar).unwrap_or_else(|| "/".into());
+    let path = if path.starts_with('/') { path } else { format!("/{path}") };
+    let is_tls = http.text_at("scheme").as_deref() == Some("HTTPS");
+    let get =
+        Table::default().with(if is_tls { "https" } else { "http" }, format!(":{port}{path}"));
+    let mut headers = Table::default();
+    for header in http.items_at("httpHeaders") {
+        let [name, value] = ["name", "value"].map(|key| header.text_at(key).unwrap_or_default());
+        // Equal names are one list (RFC 9110, 5.3).
+        let value = headers.text(&name).map_or(value.clone(), |first| format!("{first}, {value}"));
+        budget.spend_bytes(value.len()).then_some(())?;
+        headers.set(&name, value);
+    }
+    Some(if headers.is_empty() { get } else { get.with("headers", headers) })
+}
+
+/// A `postStart` or `preStop`.
+fn hook(node: &Node, container: &Node, budget: &Budget) -> Option<Table> {
+    let command = node.strings_at("exec.command");
+    if !command.is_empty() {
+        let words = Vec::from_iter(command.iter().map(|word| template::escape(word)));
+        return Some(Table::default().with("exec", words));
+    }
+    let sleep = || node.integer_at::<u64>("sleep.seconds");
+    http_get(node, container, budget)
+        .or_else(|| Some(Table::default().with("sleep", format!("{}s", sleep()?))))
+}
+
 fn probe(node: &Node, container: &Node, budget: &Budget) -> Option<Table> {
-    let named = named_ports(container);
-    let port = |of: &Node| {
-        let text = of.get("port")?.scalar()?;
-        named.get(&text).copied().or_else(|| text.parse().ok())
-    };
+    let port = |of: &Node| port(of, container);
     let mut probe = Table::default();
     if let Some(exec) = node.get("exec").and_then(|exec| exec.get("command")) {
         // A probe sees only the variables with a `value`, as they are written.
@@ -194,26 +227,8 @@ fn probe(node: &Node, container: &Node, budget: &Budget) -> Option<Table> {
             "exec",
             words.map(|word| template::escape(&expanded(&word, &env, budget))).collect::<Vec<_>>(),
         );
-    } else if let Some((http, port)) =
-        node.get("httpGet").and_then(|http| Some((http, port(http)?)))
-    {
-        let path = http.get("path").and_then(Node::scalar).unwrap_or_else(|| "/".into());
-        let path = if path.starts_with('/') { path } else { format!("/{path}") };
-        let is_tls = http.text_at("scheme").as_deref() == Some("HTTPS");
-        probe.set(if is_tls { "https" } else { "http" }, format!(":{port}{path}"));
-        let mut headers = Table::default();
-        for header in http.items_at("httpHeaders") {
-            let [name, value] =
-                ["name", "value"].map(|key| header.text_at(key).unwrap_or_default());
-            // Equal names are one list (RFC 9110, 5.3).
-            let value =
-                headers.text(&name).map_or(value.clone(), |first| format!("{first}, {value}"));
-            budget.spend_bytes(value.len()).then_some(())?;
-            headers.set(&name, value);
-        }
-        if !headers.is_empty() {
-            probe.set("headers", headers);
-        }
+    } else if let Some(get) = http_get(node, container, budget) {
+        probe = get;
     } else if let Some(port) = node.get("tcpSocket").and_then(port) {
         probe.set("tcp", format!(":{port}"));
     } else if let Some((grpc, port)) = node.get("grpc").and_then(|grpc| Some((grpc, port(grpc)?))) {
@@ -271,28 +286,5 @@ fn resources(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut Table) {
         let note = format!("nodes must grant this device: {command}");
         cx.notes.add(Weight::Lacking, name, &pod.object.name, &node.at, note);
         table.push("devices", short);
-    }
-}
-
-/// Whether a hook does nothing but wait.
-fn only_sleeps(hook: &Node) -> bool {
-    // A copy is read, so that any other hook stays unread.
-    let line = hook.clone().strings_at("exec.command").join(" ");
-    let is_program = |word: &str, name: &str| word.rsplit('/').next() == Some(name);
-    let words = Vec::from_iter(line.split_whitespace());
-    let words = match &words[..] {
-        [shell, "-c" | "-ec", rest @ ..]
-            if ["sh", "bash", "ash"].iter().any(|name| is_program(shell, name)) =>
-        {
-            rest
-        }
-        all => all,
-    };
-    match words {
-        [program, time] => {
-            ["sleep", "/bin/sleep", "/usr/bin/sleep"].contains(program)
-                && time.trim_end_matches([';', 's', 'm']).parse::<f64>().is_ok()
-        }
-        _ => hook.get("sleep").is_some(),
     }
 }

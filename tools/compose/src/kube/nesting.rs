@@ -21,7 +21,7 @@ pub(super) fn propagate(
 ) {
     let Source::Volume(volume) = source else { return };
     let all = containers(spec).flat_map(|container| container.items_at("volumeMounts"));
-    let is = |mount: &Node, key, text| mount.get(key).and_then(Node::literal) == Some(text);
+    let is = |mount: &Node, key, word| mount.get(key).is_some_and(|it| it.is(word));
     let mounts = Vec::from_iter(all.filter(|mount| is(mount, "name", name)));
     let sender = mounts.iter().find(|mount| is(mount, PROPAGATION, "Bidirectional"));
     let is_receiver = |mount: &&&Node| {

@@ -33,7 +33,8 @@ pub(super) fn translate(cx: &mut Cx<'_>, pod: &Pod<'_>, node: &Node, table: &mut
         super::nesting::note_sysctls(cx, name, node);
     }
     let profile = [own, all].into_iter().find_map(|of| of?.at_path("seccompProfile.type"));
-    if profile.and_then(Node::literal) == Some("Unconfined") {
+    // Left unread, so that each type gets its note.
+    if profile.is_some_and(|it| it.is("Unconfined")) {
         crate::host_access::add(table, USERNS);
     }
     for group in all.map(|all| all.strings_at("supplementalGroups")).unwrap_or_default() {

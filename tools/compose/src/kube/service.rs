@@ -58,6 +58,9 @@ pub(super) fn services(
         }
         let mut document = Document::default();
         document.top.set("app", format!("{}/{name}", service.namespace));
+        if route.get("headless").is_some() && !cx.request.flock.lacks_lifecycle {
+            document.top.set("strict_names", true);
+        }
         *document.table("service") = route;
         for at in targets {
             document

@@ -95,6 +95,7 @@ const SERVICE: Form = Map(&[
     ("healthcheck", HEALTH_CHECK),
     ("deploy", DEPLOY),
     ("build", BUILD),
+    ("post_start pre_stop", List(&HOOK)),
     ("env_file", List(&ENV_FILE)),
     ("user", Restriction(&Text)),
     ("read_only", Restriction(&Boolean)),
@@ -141,6 +142,13 @@ const PULL_POLICY: Form = Pattern(
     },
 );
 /// Docker does not check labels; the programs that read these would.
+const HOOK: Form = Map(&[
+    ("command", AnyOf(&[Content, List(&Content)])),
+    ("user", Restriction(&Text)),
+    ("working_dir", Text),
+    ("privileged", Boolean),
+    ("environment", AnyOf(&[SCALARS, TEXTS])),
+]);
 const LABELS: Form = Map(&[
     ("traefik.enable traefik.http.routers.*.tls autoheal", OrEmpty(&Lenient(&FLAG, always))),
     ("traefik.http.routers.*.priority traefik.*.burst", OrEmpty(&Lenient(&INTEGER, always))),

@@ -117,20 +117,6 @@ fn a_load_balancer_leaves_the_ingress_its_ports() {
 }
 
 #[test]
-fn only_a_hook_that_just_sleeps_is_needless() {
-    for (command, weight) in [
-        ("sleep, '5'", Weight::Needless),
-        ("/bin/sh, -c, '/bin/sleep 0.5s'", Weight::Needless),
-        ("sh, -c, 'save && sleep 5'", Weight::Lacking),
-        ("sh, -c, 'sleep 5;save'", Weight::Lacking),
-        ("/save-then-sleep, '5'", Weight::Lacking),
-    ] {
-        let hook = format!("lifecycle: {{ preStop: {{ exec: {{ command: [{command}] }} }} }}");
-        assert_eq!(fresh(&pod("", &hook)).notes[0].weight, weight, "{command}");
-    }
-}
-
-#[test]
 fn a_plain_dependency_need_not_be_healthy() {
     let text = "services:
   worker: { image: i, depends_on: [api, cache] }

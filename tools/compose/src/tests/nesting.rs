@@ -9,7 +9,8 @@ fn pod(spec: &str) -> Result<Conversion, Error> {
 
 #[test]
 fn no_seccomp_filter_asks_for_user_namespaces_unless_there_is_more_access() {
-    let access = |keys: &str| of(&format!("  a: {{ image: a, {keys} }}")).spec("a").host_access;
+    let access =
+        |keys: &str| of(&format!("  a: {{ image: a, {keys} }}")).spec("a").host_access.to_vec();
     let option = "security_opt: [seccomp=unconfined]";
     assert_eq!(access(option), ["userns"]);
     assert_eq!(access(&format!("{option}, privileged: true")), ["privileged"]);

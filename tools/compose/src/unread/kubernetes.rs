@@ -18,7 +18,7 @@ pub(crate) const RULES: Rules = &[
          readOnly=false volumeMode=Filesystem type=RollingUpdate partition=0 suspend=false \
          paused=false externalTrafficPolicy=Cluster \
          internalTrafficPolicy=Cluster ipFamilies=IPv4 ipFamilyPolicy=SingleStack clusterIPs=None \
-         podManagementPolicy=Parallel completionMode tolerations.effect \
+         completionMode tolerations.effect \
          tolerations.operator=Exists tolerations.operator=Equal \
          whenDeleted=Retain whenScaled=Retain persistentVolumeReclaimPolicy=Retain accessModes \
          metrics.type target.type minReadySeconds=0 immutable=false",
@@ -62,7 +62,6 @@ pub(crate) const RULES: Rules = &[
     ),
     ("ipFamilyPolicy ipFamilies=IPv6", Effect::Differs("a Service has only an IPv4 address")),
     ("sessionAffinityConfig", Effect::Differs("a client keeps its pod while that is ready")),
-    ("podManagementPolicy", Effect::Differs("replicas start together, not one after the other")),
     (
         "minReadySeconds progressDeadlineSeconds DaemonSet.spec.updateStrategy.rollingUpdate",
         Effect::Differs("the default applies; see `quelea app spec --help update`"),
@@ -92,8 +91,8 @@ pub(crate) const RULES: Rules = &[
     (
         "lifecycle.postStart lifecycle.preStop",
         Effect::Lacking(
-            "lifecycle hooks are not supported; do this work in the entrypoint or in the stop \
-             signal handler",
+            "a hook needs `exec`, `sleep`, or `httpGet` with a number or a name from the \
+             container's `ports`",
         ),
     ),
 ];

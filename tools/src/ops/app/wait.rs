@@ -257,6 +257,14 @@ impl Wait<'_> {
     ) -> Result<Option<Outcome>> {
         let name = self.name.clone();
         let ended = |outcome, reason| Some(Outcome { reason, ..Outcome::of(self.ours, outcome) });
+        // An active run keeps its version, so nothing waits for it.
+        if matches!(status.phase, AppPhase::Scheduled | AppPhase::Placing | AppPhase::Running)
+            && let Some(next) = &status.next_run
+        {
+            context.note(format!("{name}: runs next at {next}"));
+            let next_run = Some(next.clone());
+            return Ok(Some(Outcome { next_run, ..Outcome::of(self.ours, End::Scheduled) }));
+        }
         if let Some(pod) = pods.iter().find(|pod| is_lost(pod, status)) {
             let logs = log_excerpt(context, pod).await;
             let of = format!("{}/{}", pod.namespace, pod.name);
@@ -267,13 +275,6 @@ impl Wait<'_> {
                     "{of} failed and is not restarted, because of its `restart` policy: {reason}{logs}"
                 ),
             ));
-        }
-        if status.phase == AppPhase::Scheduled
-            && let Some(next) = &status.next_run
-        {
-            context.note(format!("{name}: runs next at {next}"));
-            let next_run = Some(next.clone());
-            return Ok(Some(Outcome { next_run, ..Outcome::of(self.ours, End::Scheduled) }));
         }
         if !status.on_trial
             && let Some(outcome) = self.program(context, status, pods).await?

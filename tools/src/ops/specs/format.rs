@@ -107,7 +107,6 @@ pub(super) fn plain_manifests(dir: &Path) -> Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::super::foreign::ComposeOptions;
-    use super::*;
     use crate::ops::report::Silent;
 
     const POD: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\n\

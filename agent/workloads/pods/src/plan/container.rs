@@ -4,8 +4,9 @@ use std::path::Path;
 
 use containers::grants::Grants;
 use containers::pod::{
-    Backoff, Caps, Check, ContainerSpec, HugePages, IoLimit, Kind, LogPolicy, Overflow, Probe,
-    Resources, Restart, Rlimit, Seccomp, Stdin, Stop, Tmpfs, UNLIMITED, VolumeMount, is_init,
+    Backoff, Caps, Check, ContainerSpec, HugePages, IoLimit, Kind, LifecycleHook, LogPolicy,
+    Overflow, Probe, Resources, Restart, Rlimit, Seccomp, Stdin, Stop, Tmpfs, UNLIMITED,
+    VolumeMount, is_init,
 };
 use containers::seccomp::own;
 use imagefs::Image;
@@ -78,6 +79,8 @@ pub(super) fn fill(
     container.live = from.live.as_ref().map(probe);
     container.start = from.start.as_ref().map(probe);
     container.primary = from.primary.as_ref().map(probe);
+    container.post_start = from.post_start.iter().map(hook).collect();
+    container.pre_stop = from.pre_stop.iter().map(hook).collect();
     container.stop = stop(&from.stop, &of_image(|i| &i.config.stop_signal))?;
     container.stdin = match from.stdin {
         spec::Stdin::None => Stdin::Null,
@@ -117,13 +120,15 @@ pub(super) fn filled(
 ) -> spec::Container {
     let mut from = from.clone();
     let probes = [&mut from.ready, &mut from.live, &mut from.start, &mut from.primary];
-    let probes = probes.into_iter().flatten().filter_map(|probe| match &mut probe.check {
+    let hooks = from.post_start.iter_mut().chain(&mut from.pre_stop).flat_map(|it| &mut it.action);
+    let checks = probes.into_iter().flatten().map(|probe| &mut probe.check).chain(hooks);
+    let probes = checks.filter_map(|check| match check {
         spec::Check::Exec { argv } => Some(argv),
         _ => None,
     });
     let programs = [&mut from.command, &mut from.args, &mut from.exec].into_iter().flatten();
     programs.flatten().for_each(|word| *word = spec::template::fill(word, &lookup));
-    // The command of a failing probe is shown in events, so it gets no secrets.
+    // The command of a failing probe or hook is shown in events, so it gets no secrets.
     let public = |name: &str| lookup(name).filter(|_| !name.starts_with(spec::template::VARIABLE));
     probes.flatten().for_each(|word| *word = spec::template::fill(word, public));
     from
@@ -207,8 +212,8 @@ fn narrow(value: u64) -> u32 {
     u32::try_from(value).unwrap_or(u32::MAX)
 }
 
-fn probe(from: &spec::Probe) -> Probe {
-    let check = match &from.check {
+fn check(from: &spec::Check) -> Check {
+    match from {
         spec::Check::Http { port, path } => Check::Http { port: *port, path: path.clone() },
         spec::Check::Request { port, path, tls, headers } => {
             let headers = headers.clone().into_iter().collect();
@@ -219,9 +224,22 @@ fn probe(from: &spec::Probe) -> Probe {
         spec::Check::Grpc { port, service } => {
             Check::Grpc { port: *port, service: service.clone() }
         }
-    };
+    }
+}
+
+fn hook(from: &spec::Hook) -> LifecycleHook {
+    LifecycleHook {
+        action: from.action.as_ref().map(check),
+        sleep_ms: narrow(from.sleep_ms),
+        user: from.user.clone(),
+        workdir: from.workdir.clone(),
+        env: from.env.clone().into_iter().collect(),
+    }
+}
+
+fn probe(from: &spec::Probe) -> Probe {
     Probe {
-        check,
+        check: check(&from.check),
         every_ms: narrow(from.every_ms).max(1),
         timeout_ms: narrow(from.timeout_ms).max(1),
         start_grace_ms: narrow(from.start_grace_ms),

@@ -140,7 +140,7 @@ impl Supervisor {
             ProbeKind::Start => self.give_up(i, probe_kind, now_us, out),
             ProbeKind::Ready => self.set_ready(i, ok, out),
             ProbeKind::Live if !ok => self.give_up(i, probe_kind, now_us, out),
-            ProbeKind::Live => {}
+            ProbeKind::Live | ProbeKind::Hook => {}
             ProbeKind::Primary => c.primary = ok,
         }
     }
@@ -155,7 +155,13 @@ impl Supervisor {
     }
 
     /// Stops an unhealthy container; its exit counts as a failure.
-    fn give_up(&mut self, i: usize, probe_kind: ProbeKind, now_us: u64, out: &mut Vec<Output>) {
+    pub(super) fn give_up(
+        &mut self,
+        i: usize,
+        probe_kind: ProbeKind,
+        now_us: u64,
+        out: &mut Vec<Output>,
+    ) {
         if let Some(c) = self.containers.get_mut(i) {
             c.unhealthy = true;
         }

@@ -285,15 +285,17 @@ pub(super) const LOCAL_KEYS: &[(&str, &str)] = &[
         "spec",
         "kind replicas completions parallelism retries no_retry deadline schedule zone \
          overlap catch_up splay limits share_pid fs_group sysctls hosts hostname domainname \
-         drain publish service lan allow volume container scale place update disruption partition",
+         drain publish service lan allow volume container scale place update disruption partition \
+         ordered strict_names",
     ),
     (
         "container",
         "name role command args env user groups workdir init standby stdin restart backoff \
          stop ports ready ready_after live start primary cpu cpu_max memory memory_high \
          oom_score_adj pids disk io cpuset hugepages rlimits read_only tmpfs mounts profile \
-         caps log",
+         caps log post_start pre_stop",
     ),
+    ("post_start", "exec http https headers sleep user workdir env"),
     ("ready", "http https headers tcp grpc exec every timeout fail pass start_grace"),
     ("stop", "signal grace"),
     ("backoff", "first max reset"),
