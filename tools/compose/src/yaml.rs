@@ -130,6 +130,11 @@ impl Node {
         }
     }
 
+    /// Whether it is this word. It does not count as read.
+    pub(crate) fn is(&self, word: &str) -> bool {
+        matches!(&self.value, Value::Plain(text) | Value::Text(text) if text == word)
+    }
+
     /// A scalar as a value of a type. `schema` reports a failure, so the caller may go on as if the
     /// field were not set.
     pub(crate) fn parsed<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {

@@ -151,3 +151,13 @@ fn a_reader_cannot_drop_its_failure() {
 fn a_reader_cannot_read_a_field_without_a_form() {
     notes_after(|root| drop(root.text_at("b")));
 }
+
+#[test]
+fn an_unknown_key_is_refused_also_with_an_empty_value() {
+    let convert = |key| {
+        let text = format!("services: {{ a: {{ image: i, {key}: '${{UNSET:-}}' }} }}");
+        in_flock(&text, &Flock::default(), &[])
+    };
+    assert!(convert("usEr").unwrap_err().to_string().contains("unknown service key"));
+    convert("hostname").unwrap();
+}
