@@ -15,6 +15,9 @@ use crate::{AppFacts, Fault, Flock, KeyVersion, Machine, Phase, Script, Stage, W
 
 /// Changes of pods that arrive within this time are looked at together.
 const COALESCE_MS: u64 = 50;
+/// A check reads every key of a release. Changes wait a millisecond after it for each this many
+/// writes, so that a large release is not checked again for each of its own records.
+const WRITES_PER_MS: usize = 16;
 /// The interval of checks on a release that is under way.
 const TICK_MS: u64 = 200;
 /// The same for one that is paused or overdue, and the pause between refused attempts.
@@ -90,6 +93,8 @@ struct Entry {
     report: Report,
     /// When to look at it again; `None` once it is over, until one of its keys changes.
     due_ms: Option<u64>,
+    /// See [`WRITES_PER_MS`].
+    not_before_ms: u64,
     /// The step that was published last, and when.
     published: (Vec<u64>, u64),
 }
@@ -128,6 +133,7 @@ impl Coordinator {
                 Some("s" | "c" | "x") if is_near() => now_ms,
                 _ => continue,
             };
+            let due_ms = due_ms.max(entry.not_before_ms);
             entry.due_ms = Some(entry.due_ms.map_or(due_ms, |at| at.min(due_ms)));
         }
     }
@@ -149,8 +155,8 @@ impl Coordinator {
             ..Report::default()
         };
         let (machine, published) = (Machine::new(now_ms), Default::default());
-        self.entries
-            .insert(key.to_owned(), Entry { machine, report, due_ms: Some(now_ms), published });
+        let entry = Entry { machine, report, due_ms: Some(now_ms), not_before_ms: 0, published };
+        self.entries.insert(key.to_owned(), entry);
         self.scripts.insert(key.to_owned(), script.without_records());
     }
 
@@ -182,6 +188,7 @@ impl Coordinator {
             let is_slow = report.is_overdue || report.phase == Phase::Paused;
             let tick_ms = if is_slow { SLOW_TICK_MS } else { TICK_MS };
             entry.due_ms = (!report.phase.is_over()).then_some(now_ms + tick_ms);
+            entry.not_before_ms = now_ms + (script.writes().count() / WRITES_PER_MS) as u64;
 
             // If this disk had the only script, its loss would leave the project half changed.
             let is_start = script.start_marker.as_ref().is_some_and(|it| next.publish == [it.hash]);

@@ -490,7 +490,7 @@ impl Handler for Node {
             JobResult::PeerFilesWritten { failed } => pods.peer_files_written(&failed),
             JobResult::Published(result) => services.firewall_updated(result, cluster, out),
             JobResult::ValuesWritten { claim, signals } => {
-                pods.values_written(&claim, signals, out)
+                pods.values_written(&claim, signals, cluster, out)
             }
         }
     }

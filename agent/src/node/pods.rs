@@ -45,6 +45,9 @@ pub(crate) struct LocalPod {
     pub(super) ready: bool,
     /// When its newest secret or config was signed, in Unix milliseconds by the signer's clock.
     values_ms: u64,
+    /// The names of values that have a new version, which the worker gets one at a time. Hundreds
+    /// for each pod would overflow its queue. `None` unless it is writing one.
+    stale_values: Option<Vec<String>>,
     /// Kept until the worker gets it.
     plan: Option<Box<Plan>>,
     shim: Option<Connection>,
@@ -78,6 +81,7 @@ impl LocalPod {
             checkpoint,
             ready: false,
             values_ms,
+            stale_values: None,
             plan: None,
             shim: None,
             relay: None,

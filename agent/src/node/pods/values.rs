@@ -17,10 +17,19 @@ use crate::node::{Cluster, Error, Outbox};
 /// # Errors
 /// One is missing; the message says how to create it.
 pub(crate) fn resolve(spec: &Spec, cluster: &Cluster) -> Result<Vec<Value>, Error> {
+    resolve_some(spec, cluster, &|_| true)
+}
+
+fn resolve_some(
+    spec: &Spec,
+    cluster: &Cluster,
+    is_wanted: &dyn Fn(&ValueMount) -> bool,
+) -> Result<Vec<Value>, Error> {
     let mut values = Vec::new();
     for container in &spec.containers {
         let secrets = container.secrets.iter().map(|given| (true, given));
-        for (secret, given) in secrets.chain(container.configs.iter().map(|g| (false, g))) {
+        let all = secrets.chain(container.configs.iter().map(|given| (false, given)));
+        for (secret, given) in all.filter(|(_, given)| is_wanted(given)) {
             let (namespace, name) = (spec.namespace.as_str(), given.name.as_str());
             let key = match secret {
                 true => Key::Sealed(namespace, name).to_string(),
@@ -92,31 +101,45 @@ impl LocalPods {
         cluster: &Cluster,
         out: &mut Outbox,
     ) {
-        let uses = |spec: &Spec| {
-            let given = spec.containers.iter().flat_map(|c| c.secrets.iter().chain(&c.configs));
-            given.into_iter().any(|given| given.name == name)
-        };
         let theirs = self.pods.iter().filter(|(_, l)| l.checkpoint.record.namespace == namespace);
-        let claims: Vec<(String, String)> =
-            theirs.map(|(id, l)| (id.clone(), l.checkpoint.record.app.clone())).collect();
-        for (claim, app) in claims {
+        let claims: Vec<String> = theirs.map(|(id, _)| id.clone()).collect();
+        for claim in claims {
             self.replace_if_values_changed(&claim, Some(name), cluster, out);
-            let Some(spec) = cluster.sched.spec_of(namespace, &app).filter(|spec| uses(spec))
-            else {
-                continue;
-            };
-            // Pods keep a value that was deleted.
-            let Ok(mut values) = resolve(spec, cluster) else { continue };
-            values.retain(|value| value.given.name == name && value.given.path.is_none());
-            let dir = self.pod_dir(&claim);
-            if !values.is_empty() {
-                let given = out.submit_job(Job::WriteValues { claim: claim.clone(), dir, values });
-                if let Err(error) = given {
-                    let about = About::within(namespace, format!("pod/{claim}"));
-                    let error = format!("{namespace}/{name}: {error}");
-                    out.event(about, Event::ValueUpdateFailed { error });
-                }
+            match self.pods.get_mut(&claim).and_then(|pod| pod.stale_values.as_mut()) {
+                Some(stale) if stale.iter().any(|it| it == name) => {}
+                Some(stale) => stale.push(name.to_owned()),
+                None => self.write_next_value(&claim, vec![name.to_owned()], cluster, out),
             }
+        }
+    }
+
+    /// Gives the worker one of these values, and keeps the others until it has written that.
+    fn write_next_value(
+        &mut self,
+        claim: &str,
+        mut stale: Vec<String>,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) {
+        let dir = self.pod_dir(claim);
+        let Some(pod) = self.pods.get_mut(claim) else { return };
+        let namespace = &pod.checkpoint.record.namespace;
+        let Some(spec) = cluster.sched.spec_of(namespace, &pod.record().app) else { return };
+        while let Some(name) = stale.pop() {
+            let is_updated = |given: &ValueMount| given.name == name && given.path.is_none();
+            // Pods keep a value that was deleted.
+            let values = resolve_some(spec, cluster, &is_updated).unwrap_or_default();
+            if values.is_empty() {
+                continue;
+            }
+            let job = Job::WriteValues { claim: claim.to_owned(), dir: dir.clone(), values };
+            let Err(error) = out.submit_job(job) else {
+                pod.stale_values = Some(stale);
+                return;
+            };
+            let about = About::within(namespace, format!("pod/{claim}"));
+            let error = format!("{namespace}/{name}: {error}");
+            out.event(about, Event::ValueUpdateFailed { error });
         }
     }
 
@@ -125,8 +148,11 @@ impl LocalPods {
         &mut self,
         claim: &str,
         signals: Result<Vec<(String, i32)>, pods::values::Error>,
+        cluster: &Cluster,
         out: &mut Outbox,
     ) {
+        let stale = self.pods.get_mut(claim).and_then(|pod| pod.stale_values.take());
+        self.write_next_value(claim, stale.unwrap_or_default(), cluster, out);
         match signals {
             Ok(signals) => {
                 let Some(connection) = self.connection(claim) else { return };

@@ -79,6 +79,24 @@ fn a_chunked_config_applies_once_complete() {
 }
 
 #[test]
+fn more_new_values_than_the_workers_queue_holds_reach_each_pod() {
+    let (replicas, count) = (12, 100);
+    assert!(replicas * count > pods::worker::JOBS_MAX);
+    let mut rig = Rig::new();
+    let keys = Vec::from_iter((0..count).map(|n| format!("c/default/v{n}")));
+    keys.iter().for_each(|key| rig.put(key, Some(b"old".to_vec())).unwrap());
+    let configs = Vec::from_iter((0..count).map(|n| format!("{{ name = 'v{n}' }}"))).join(",");
+    let document = spec("web", &format!("replicas = {replicas}"));
+    rig.up(&format!("{document}configs = [{configs}]\n"), replicas);
+    for key in &keys {
+        let last = rig.cluster().signed_record(key);
+        let new = rig.operator.record(key, last.as_ref(), Some(b"new".to_vec()));
+        rig.node.feed_gossip(gossip::Input::PutSigned(new));
+    }
+    rig.until("all are given", |rig| rig.machine.given.len() == replicas * count);
+}
+
+#[test]
 fn a_chunked_spec_keeps_its_rollback_across_a_restart() {
     let mut rig = Rig::new();
     let long = |rig: &Rig, fill: &str| {
