@@ -286,7 +286,7 @@ impl Spec {
     #[must_use]
     pub fn is_exclusive(&self) -> bool {
         self.has_data_per_slot()
-            || self.ordered != crate::spec::Ordered::Never
+            || self.ordered != crate::spec::Order::Never
             || self.lan.is_some()
             || self.has_host_access(crate::spec::host_access::NETWORK)
             || (self.update.max_surge.of(1) == 0 && self.writes_named_volume())

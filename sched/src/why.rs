@@ -14,7 +14,7 @@ use crate::place::{Misfit, Placement, Reject, Rejections, Tally, fits};
 use crate::record::{ClaimRecord, ClaimState};
 use crate::sched::Sched;
 use crate::spec::units::{show_cpu, show_size};
-use crate::spec::{Container, Kind, MEMORY_AT_FIRST, Ordered, Spec};
+use crate::spec::{Container, Kind, MEMORY_AT_FIRST, Order, Spec};
 use crate::status::{counts, reject_text};
 use crate::view::{AppKey, ClaimView};
 use crate::volume::Owner;
@@ -287,8 +287,7 @@ impl Sched {
         let last_failure = app.rollout().map(|r| r.last_failure).unwrap_or_default();
         let mut list = Vec::new();
         let is_unready = |slot: &u32| best.get(slot).is_none_or(|it| !it.record.ready);
-        let first_unready =
-            app.slots().find(is_unready).filter(|_| spec.ordered == Ordered::Always);
+        let first_unready = app.slots().find(is_unready).filter(|_| spec.ordered == Order::Always);
         for slot in app.slots().filter(|slot| !completed.contains(slot)) {
             match best.get(&slot).map(|c| &c.record) {
                 None if let Some(first) = first_unready.filter(|first| *first < slot)

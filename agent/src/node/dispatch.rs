@@ -328,7 +328,7 @@ impl Shell for Node {
         let is_shared = self.pods.get(&claim).is_some_and(|pod| !pod.record().volumes.is_empty());
         let drain_ms = match is_shared && self.volumes.is_stopping_for_move(&claim) {
             true => 0,
-            false => self.pods.drain_ms(&claim, &self.cluster),
+            false => self.pods.get(&claim).map_or(0, |pod| pod.drain_ms(&self.cluster)),
         };
         let is_large = self.cluster.nodes.len() > sched::SMALL_FLOCK;
         let lag_us =

@@ -135,7 +135,11 @@ impl Evictions {
         out: &mut Outbox,
     ) {
         for Candidate { claim, used_bytes, .. } in victims {
-            pods.evict(&claim, events::Event::PodEvicted { resource, used_bytes }, out);
+            let Some(pod) = pods.get(&claim).filter(|pod| pod.has_shim()) else { continue };
+            let event = events::Event::PodEvicted { resource, used_bytes };
+            let reason = event.to_string();
+            out.event(crate::events::About::pod(pod.record()), event);
+            pods.fail(claim.clone(), reason, out);
             self.victims.push(claim);
             self.wait_until_us = now_us + TEARDOWN_WAIT_US;
         }

@@ -108,6 +108,13 @@ impl LocalPod {
     pub(super) fn has_shim(&self) -> bool {
         self.shim.is_some()
     }
+
+    /// How long it may drain connections when it stops: 0 unless it is ready and others take over.
+    pub(super) fn drain_ms(&self, cluster: &Cluster) -> u64 {
+        let record = self.record();
+        let spec = cluster.drained_spec(&record.namespace, &record.app);
+        spec.filter(|_| self.ready).map_or(0, |spec| spec.drain_ms)
+    }
 }
 
 pub(crate) struct LocalPods {
@@ -327,13 +334,6 @@ impl LocalPods {
             self.sockets.close(connection);
         }
         Some(pod.checkpoint)
-    }
-
-    /// How long a stopping pod may drain connections: 0 unless it is ready and others take over.
-    pub(super) fn drain_ms(&self, claim: &str, cluster: &Cluster) -> u64 {
-        let Some(pod) = self.pods.get(claim).filter(|pod| pod.ready) else { return 0 };
-        let record = pod.record();
-        cluster.drained_spec(&record.namespace, &record.app).map_or(0, |spec| spec.drain_ms)
     }
 
     /// Stops a pod, after it has drained its connections for up to `drain_ms`. Other nodes learn

@@ -9,7 +9,7 @@ use crate::app::{App, CoordinatorState};
 use crate::budget;
 use crate::place::Tally;
 use crate::reason::MoveReason;
-use crate::spec::{Ordered, Spec};
+use crate::spec::{Order, Spec};
 use crate::turn::Turn;
 use crate::view::AppKey;
 
@@ -53,7 +53,7 @@ impl Turn<'_> {
         let mut tried = slots.values().filter(tried).count();
         let unproven = trial && !coordination.proven(&spec);
         let waits = unproven && tried >= first(&spec);
-        let is_ordered = spec.ordered != Ordered::Never;
+        let is_ordered = spec.ordered != Order::Never;
         let mut range = slots.range(wanted);
         // With an order, the highest slot that has to be updated and is not yet under way.
         let mut next = None;

@@ -109,7 +109,7 @@ pub struct Spec {
     pub update: Update,
     /// Whether its replicas take turns.
     #[serde(default)]
-    pub ordered: Ordered,
+    pub ordered: Order,
     /// Names resolve as in Kubernetes and Docker: a pod's own only to its IPv4 address, and
     /// headless ones only to ready replicas.
     #[serde(default)]
@@ -230,7 +230,7 @@ impl Kind {
 /// When the replicas of a service take turns. With any order, a replica never has two pods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Ordered {
+pub enum Order {
     #[default]
     Never,
     /// Updates go from the highest slot down.

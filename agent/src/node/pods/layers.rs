@@ -11,7 +11,6 @@ use storage::disk::{self, Layer, UsageScan};
 use storage::volumes::prepare::{PodVolumes, scratch};
 
 use super::{LocalPod, LocalPods};
-use crate::events::About;
 use crate::node::{Cluster, Outbox};
 
 impl LocalPods {
@@ -56,15 +55,8 @@ impl LocalPods {
         }
     }
 
-    /// Stops a pod at once to free memory or disk space.
-    pub(crate) fn evict(&mut self, claim: &str, event: Event, out: &mut Outbox) {
-        let Some(pod) = self.get(claim).filter(|pod| pod.has_shim()) else { return };
-        let reason = event.to_string();
-        out.event(About::pod(pod.record()), event);
-        self.fail(claim.into(), reason, out);
-    }
-
-    fn fail(&mut self, claim: String, reason: String, out: &mut Outbox) {
+    /// Stops a pod at once.
+    pub(crate) fn fail(&mut self, claim: String, reason: String, out: &mut Outbox) {
         let Some(pod) = self.pods.get_mut(&claim).filter(|pod| pod.has_shim()) else { return };
         pod.ready = false;
         // The files are deleted with the pod; its replacement starts with a failure's backoff.

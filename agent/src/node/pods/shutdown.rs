@@ -113,7 +113,7 @@ fn wanted_stops(pods: &LocalPods, cluster: &Cluster) -> BTreeMap<String, LastSto
         };
         let stop = LastStop {
             dependents: dependents.map(|(claim, _)| claim.clone()).collect(),
-            drain_ms: pods.drain_ms(claim, cluster),
+            drain_ms: pod.drain_ms(cluster),
             grace_ms,
             cut_short: Vec::new(),
         };

@@ -1,5 +1,7 @@
 //! Secrets and configs of local pods, and their updates.
 
+use std::path::Path;
+
 use events::Event;
 use pods::values::Value;
 use pods::worker::Job;
@@ -8,7 +10,7 @@ use records::Key;
 use sched::Spec;
 use sched::spec::{Container, ValueMount};
 
-use super::LocalPods;
+use super::{LocalPod, LocalPods};
 use crate::events::About;
 use crate::node::{Cluster, Error, Outbox};
 
@@ -55,6 +57,36 @@ fn resolve_some(
         }
     }
     Ok(values)
+}
+
+impl LocalPod {
+    /// Gives the worker one of these values, and keeps the others until it has written that.
+    fn write_next_value(
+        &mut self,
+        (claim, dir): (&str, &Path),
+        mut stale: Vec<String>,
+        cluster: &Cluster,
+        out: &mut Outbox,
+    ) {
+        let namespace = &self.checkpoint.record.namespace;
+        let Some(spec) = cluster.sched.spec_of(namespace, &self.record().app) else { return };
+        while let Some(name) = stale.pop() {
+            let is_updated = |given: &ValueMount| given.name == name && given.path.is_none();
+            // Pods keep a value that was deleted.
+            let values = resolve_some(spec, cluster, &is_updated).unwrap_or_default();
+            if values.is_empty() {
+                continue;
+            }
+            let job = Job::WriteValues { claim: claim.to_owned(), dir: dir.to_owned(), values };
+            let Err(error) = out.submit_job(job) else {
+                self.stale_values = Some(stale);
+                return;
+            };
+            let about = About::within(namespace, format!("pod/{claim}"));
+            let error = format!("{namespace}/{name}: {error}");
+            out.event(about, Event::ValueUpdateFailed { error });
+        }
+    }
 }
 
 impl LocalPods {
@@ -105,41 +137,13 @@ impl LocalPods {
         let claims: Vec<String> = theirs.map(|(id, _)| id.clone()).collect();
         for claim in claims {
             self.replace_if_values_changed(&claim, Some(name), cluster, out);
-            match self.pods.get_mut(&claim).and_then(|pod| pod.stale_values.as_mut()) {
+            let dir = self.pod_dir(&claim);
+            let Some(pod) = self.pods.get_mut(&claim) else { continue };
+            match &mut pod.stale_values {
                 Some(stale) if stale.iter().any(|it| it == name) => {}
                 Some(stale) => stale.push(name.to_owned()),
-                None => self.write_next_value(&claim, vec![name.to_owned()], cluster, out),
+                None => pod.write_next_value((&claim, &dir), vec![name.to_owned()], cluster, out),
             }
-        }
-    }
-
-    /// Gives the worker one of these values, and keeps the others until it has written that.
-    fn write_next_value(
-        &mut self,
-        claim: &str,
-        mut stale: Vec<String>,
-        cluster: &Cluster,
-        out: &mut Outbox,
-    ) {
-        let dir = self.pod_dir(claim);
-        let Some(pod) = self.pods.get_mut(claim) else { return };
-        let namespace = &pod.checkpoint.record.namespace;
-        let Some(spec) = cluster.sched.spec_of(namespace, &pod.record().app) else { return };
-        while let Some(name) = stale.pop() {
-            let is_updated = |given: &ValueMount| given.name == name && given.path.is_none();
-            // Pods keep a value that was deleted.
-            let values = resolve_some(spec, cluster, &is_updated).unwrap_or_default();
-            if values.is_empty() {
-                continue;
-            }
-            let job = Job::WriteValues { claim: claim.to_owned(), dir: dir.clone(), values };
-            let Err(error) = out.submit_job(job) else {
-                pod.stale_values = Some(stale);
-                return;
-            };
-            let about = About::within(namespace, format!("pod/{claim}"));
-            let error = format!("{namespace}/{name}: {error}");
-            out.event(about, Event::ValueUpdateFailed { error });
         }
     }
 
@@ -151,8 +155,11 @@ impl LocalPods {
         cluster: &Cluster,
         out: &mut Outbox,
     ) {
-        let stale = self.pods.get_mut(claim).and_then(|pod| pod.stale_values.take());
-        self.write_next_value(claim, stale.unwrap_or_default(), cluster, out);
+        let dir = self.pod_dir(claim);
+        if let Some(pod) = self.pods.get_mut(claim) {
+            let stale = pod.stale_values.take().unwrap_or_default();
+            pod.write_next_value((claim, &dir), stale, cluster, out);
+        }
         match signals {
             Ok(signals) => {
                 let Some(connection) = self.connection(claim) else { return };

@@ -134,15 +134,15 @@ fn a_replica_drains_connections_only_if_others_take_over() {
     let drained = spec("web", "replicas = 2\ndrain = \"7s\"");
     rig.up(&drained, 2);
     let claim = rig.pods()[0].claim.clone();
-    assert_eq!(rig.node.pods.drain_ms(&claim, rig.cluster()), 7_000);
+    assert_eq!(rig.node.pods.get(&claim).unwrap().drain_ms(rig.cluster()), 7_000);
     // A pod that is not ready has no connections to drain.
     rig.node.pods.set_ready(&claim, false);
-    assert_eq!(rig.node.pods.drain_ms(&claim, rig.cluster()), 0);
+    assert_eq!(rig.node.pods.get(&claim).unwrap().drain_ms(rig.cluster()), 0);
     let stopped = records::Submission { stopped: true, ..rig.submission(&drained) };
     rig.machine.by_hand = true;
     rig.put("s/default/web", Some(stopped.encode())).unwrap();
     let other = rig.pods()[1].claim.clone();
-    assert_eq!(rig.node.pods.drain_ms(&other, rig.cluster()), 0, "nobody takes over");
+    assert_eq!(rig.node.pods.get(&other).unwrap().drain_ms(rig.cluster()), 0, "nobody takes over");
 }
 
 #[test]

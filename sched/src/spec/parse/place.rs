@@ -7,7 +7,7 @@ use super::{DAY_MS, duration, label, name, required, selector_lint};
 use crate::spec::fields::{At, Cx, Table};
 use crate::spec::shape::ValueType;
 use crate::spec::{
-    AFFINITIES_MAX, Affinity, Amount, Canary, Disruption, Expr, Kind, OnFailure, Ordered,
+    AFFINITIES_MAX, Affinity, Amount, Canary, Disruption, Expr, Kind, OnFailure, Order,
     PRIORITY_MAX, Partition, PeerSelector, Place, REPLICAS_MAX, Spread, TAINT_PREFIX, Update,
     ValueError, keys, units,
 };
@@ -239,9 +239,8 @@ pub(super) fn update(cx: &mut Cx<'_>, top: &Table<'_, '_>, place: &Place) -> Upd
     update
 }
 
-pub(super) fn ordered(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Ordered {
-    let words =
-        [("never", Ordered::Never), ("updates", Ordered::Updates), ("always", Ordered::Always)];
+pub(super) fn ordered(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> Order {
+    let words = [("never", Order::Never), ("updates", Order::Updates), ("always", Order::Always)];
     if let Some(value) = top.get("ordered").filter(|_| kind != Kind::Service) {
         cx.error_help(value.span(), "only a service can be `ordered`", "remove `ordered`");
     }

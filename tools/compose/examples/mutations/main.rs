@@ -141,7 +141,7 @@ fn compare(samples: &str, mut oracle: Cache<'_>, converter: &Converter) -> Resul
                 oracle.judge(&field.document_with(&value))?,
                 converter.convert(&field.with(&value))?,
             );
-            // A note that the sample has, or that says only that a variable is unset, is no warning.
+            // A note that the sample has, or that only calls a variable unset, is no warning.
             let is_new = |note: &String| {
                 !base.notes.contains(note) && !note.contains("using an empty string")
             };

@@ -1,6 +1,6 @@
 //! Hooks, the order of replicas, and strict names.
 
-use sched::spec::{Amount, Check, Ordered};
+use sched::spec::{Amount, Check, Order};
 
 use super::*;
 
@@ -22,10 +22,10 @@ fn spec_in(text: &str, flock: &Flock, force: &[&str]) -> (sched::Spec, String) {
 #[test]
 fn a_stateful_set_is_ordered() {
     for (kind, keys, ordered) in [
-        ("StatefulSet", "", Ordered::Always),
-        ("StatefulSet", "podManagementPolicy: OrderedReady,", Ordered::Always),
-        ("StatefulSet", "podManagementPolicy: Parallel,", Ordered::Updates),
-        ("Deployment", "", Ordered::Never),
+        ("StatefulSet", "", Order::Always),
+        ("StatefulSet", "podManagementPolicy: OrderedReady,", Order::Always),
+        ("StatefulSet", "podManagementPolicy: Parallel,", Order::Updates),
+        ("Deployment", "", Order::Never),
     ] {
         let (spec, notes) = spec_in(&workload(kind, keys, "i", ""), &Flock::default(), &[]);
         assert_eq!((spec.ordered, spec.strict_names, &*notes), (ordered, true, ""), "{keys}");
@@ -72,11 +72,11 @@ fn an_upgrade_replaces_no_pod_of_a_file_with_hooks() {
     let (old, notes) =
         spec_in(&text("i"), &Flock { lacks_lifecycle: true, ..Flock::default() }, &[]);
     assert!(notes.contains("pre_stop") && notes.contains("the order of replicas"), "{notes}");
-    assert!(old.demands().is_empty() && old.ordered == Ordered::Never && !old.strict_names);
+    assert!(old.demands().is_empty() && old.ordered == Order::Never && !old.strict_names);
 
     let flock = Flock { specs: vec![old.clone()], ..Flock::default() };
     let (again, notes) = spec_in(&text("i"), &flock, &[]);
-    assert_eq!((again.template(), again.ordered), (old.template(), Ordered::Always));
+    assert_eq!((again.template(), again.ordered), (old.template(), Order::Always));
     assert!(notes.contains("its hooks do not run. `--force reconvert`"), "{notes}");
     for (image, force) in [("i", &["reconvert"][..]), ("newer", &[])] {
         let (new, _) = spec_in(&text(image), &flock, force);

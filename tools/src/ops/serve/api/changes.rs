@@ -152,12 +152,12 @@ type Outcomes = (Vec<Outcome>, Option<u64>);
 
 /// What a change has given the flock to roll out.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Submitted {
+pub(super) struct Rollouts {
     revision: Option<u64>,
     generations: Generations,
 }
 
-impl Submitted {
+impl Rollouts {
     pub(super) fn of(context: &Context, result: Result<Outcomes>) -> Result<Self> {
         let (outcomes, revision) = match result {
             // The release has begun, and the flock goes on with it.
@@ -181,21 +181,21 @@ async fn change(
     wait: Wait,
     submit: impl AsyncFnOnce() -> Result<Outcomes>,
 ) -> Result<Progress> {
-    submit_and_wait(call, wait, async || Submitted::of(&call.context, submit().await)).await
+    submit_and_wait(call, wait, async || Rollouts::of(&call.context, submit().await)).await
 }
 
 /// Submits a change once, and waits for it.
 async fn submit_and_wait(
     call: &Call,
     wait: Wait,
-    submit: impl AsyncFnOnce() -> Result<Submitted>,
+    submit: impl AsyncFnOnce() -> Result<Rollouts>,
 ) -> Result<Progress> {
     wait.check()?;
     let first = async {
         check_revision(call).await?;
         let after = status::last_release(call).await?;
         let app = call.name("app").map(str::to_owned);
-        let Submitted { revision, generations } = submit().await?;
+        let Rollouts { revision, generations } = submit().await?;
         Ok(Subject { revision, app, after, generations })
     };
     let subject = requests::once(call, Box::pin(first)).await?;

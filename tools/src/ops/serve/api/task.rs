@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
-use super::changes::{self, DeployQuery, Submitted};
+use super::changes::{self, DeployQuery, Rollouts};
 use super::plan::{self, PlanQuery};
 use super::process::{self, Size};
 use super::transcript::Transcript;
@@ -24,7 +24,7 @@ pub(super) enum Task {
     Check,
     /// Its result is a [`plan::Plan`].
     Plan { context: Description, query: PlanQuery, revision: u64 },
-    /// Its result is [`Submitted`].
+    /// Its result is [`Rollouts`].
     Deploy { context: Description, query: DeployQuery, if_revision: Option<u64> },
 }
 
@@ -108,7 +108,7 @@ async fn carry_out(order: Order<Task>, body: Vec<u8>, relay: Arc<Relay>) -> Resu
         Task::Deploy { context, query, if_revision } => {
             let context = Context::from_description(context, relay)?;
             let rollouts = changes::submit_files(&context, input, query, if_revision).await;
-            serde_json::to_string(&Submitted::of(&context, rollouts)?)?
+            serde_json::to_string(&Rollouts::of(&context, rollouts)?)?
         }
     })
 }
