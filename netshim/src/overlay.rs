@@ -140,7 +140,7 @@ impl Inbox {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof, WouldBlock};
         let why = match error.kind() {
             UnexpectedEof | BrokenPipe | ConnectionReset => "it has exited".to_owned(),
-            TimedOut | WouldBlock => "it did not answer for 6 s".to_owned(),
+            TimedOut | WouldBlock => "it did not answer".to_owned(),
             _ => error.to_string(),
         };
         (self.up, self.failure, self.exit) = (Vec::new(), Some(why.clone()), Some(why));
@@ -170,10 +170,14 @@ impl Overlay {
         let failed = |op| move |errno| Error::Thread { op, errno };
         let id = format!("{build} {}", config.digest());
         let (mut earlier, mut inherited) = (None, BTreeMap::new());
+        let mut news = Inbox::default();
         if let Some(process) = launcher.connect() {
-            match process.describe() {
+            match process.describe(supervisor::FIRST_TIMEOUT) {
                 Ok((own, held)) => (earlier, inherited) = (Some((process, own == id)), held),
-                Err(_) => (process.kill)(),
+                Err(error) => {
+                    (process.kill)();
+                    news.fail(&error);
+                }
             }
         }
         let sockets = match inherited.remove(&Slot::Sockets).filter(|it| sockets::fit(it, &config))
@@ -197,7 +201,7 @@ impl Overlay {
         desired.hold(Slot::Status, Fds::from([file.into()]));
         desired.hold(Slot::Sockets, sockets.clone());
         inherited.remove(&Slot::Links).into_iter().for_each(|fds| desired.hold(Slot::Links, fds));
-        let (news, is_stopped) = Default::default();
+        let (news, is_stopped) = (news.into(), false.into());
         let shared =
             Arc::new(SharedState { desired: desired.into(), news, status, waker, is_stopped });
         Ok(Self {
@@ -345,6 +349,11 @@ impl Overlay {
         self.remove_pod(addr.ip4);
         self.shared.change(|desired| desired.add_pod(addr, queues.into(), mtu, is_exclusive));
         Ok(())
+    }
+
+    /// Changes what [`Overlay::add_pod`] was told.
+    pub fn set_exclusive(&self, addr: PodAddr, is_exclusive: bool) {
+        self.shared.change(|desired| desired.set_exclusive(addr, is_exclusive));
     }
 
     /// Disconnects a pod. Packets to it are answered with ICMP unreachable from then on.

@@ -300,6 +300,11 @@ impl Shell for Node {
         if let Some(change) = cluster.app_changed(record, app, out) {
             images.app_changed(change, cluster, out);
         }
+        if let Some(Key::App(namespace, app)) = Key::parse(&record.key) {
+            let pods = self.pods.iter().map(|(_, pod)| pod);
+            pods.filter(|pod| pod.record().app == app && pod.record().namespace == namespace)
+                .for_each(|pod| pod.follow_fencing(&self.cluster, &self.network));
+        }
     }
 
     fn dropped(&mut self, key: &str) {

@@ -448,7 +448,8 @@ impl Handler for Node {
                 if let Some(pod) = pods.get(&claim) {
                     volumes.bind(&sched::Owner::of(pod.record()), cluster, out);
                 }
-                pods.prepared(claim, result, &machine.shutdown, out);
+                pods.prepared(claim.clone(), result, &machine.shutdown, out);
+                pods.get(&claim).inspect(|pod| pod.follow_fencing(cluster, network));
             }
             JobResult::TornDown { claim, left } => {
                 if let Some(error) = left.first().cloned() {

@@ -109,6 +109,17 @@ impl LocalPod {
         self.shim.is_some()
     }
 
+    /// Tells the overlay whether it must not run twice, which a spec can change without replacing
+    /// it. A pod of an older version keeps its fence.
+    pub(super) fn follow_fencing(&self, cluster: &Cluster, network: &Network) {
+        let record = self.record();
+        let spec = cluster.sched.spec_of(&record.namespace, &record.app);
+        let Some(spec) = spec.filter(|_| self.has_shim()) else { return };
+        if spec.needs_fencing() || spec.template() == record.template {
+            network.overlay().set_exclusive(self.checkpoint.addr, spec.needs_fencing());
+        }
+    }
+
     /// How long it may drain connections when it stops: 0 unless it is ready and others take over.
     pub(super) fn drain_ms(&self, cluster: &Cluster) -> u64 {
         let record = self.record();

@@ -151,6 +151,13 @@ impl DesiredState {
         }
     }
 
+    pub(super) fn set_exclusive(&mut self, addr: PodAddr, is_exclusive: bool) {
+        if let Some((_, old)) = self.pods.get_mut(&addr).filter(|(_, old)| *old != is_exclusive) {
+            *old = is_exclusive;
+            self.push(self.exclusive());
+        }
+    }
+
     fn exclusive(&self) -> Command {
         let pods = self.pods.iter().filter(|(_, (_, is_exclusive))| *is_exclusive);
         Command::Exclusive(pods.map(|(addr, _)| addr.ip4).collect::<Vec<Ipv4Addr>>())

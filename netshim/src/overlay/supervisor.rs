@@ -32,6 +32,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const CHECKS_MISSED_MAX: u32 = 3;
 /// The same time for a single message.
 const TIMEOUT: Duration = Duration::from_secs(6);
+/// The same while an agent starts, which the other nodes do not hear meanwhile.
+pub(super) const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The least time between two starts, from the third in a row. It keeps a crash loop cheap.
 const START_PAUSE: Duration = Duration::from_millis(500);
 const QUICK_STARTS: u32 = 2;
@@ -74,20 +76,22 @@ impl Process {
         protocol::receive(&self.socket, REPLY_BYTES_MAX)
     }
 
-    fn set_timeouts(&self) -> io::Result<()> {
-        self.socket.set_read_timeout(Some(TIMEOUT))?;
-        self.socket.set_write_timeout(Some(TIMEOUT))
+    fn set_timeouts(&self, timeout: Duration) -> io::Result<()> {
+        self.socket.set_read_timeout(Some(timeout))?;
+        self.socket.set_write_timeout(Some(timeout))
     }
 
     /// Returns its id and its descriptors.
-    pub(super) fn describe(&self) -> io::Result<(String, BTreeMap<Slot, Fds>)> {
-        self.set_timeouts()?;
+    pub(super) fn describe(&self, timeout: Duration) -> io::Result<(String, BTreeMap<Slot, Fds>)> {
+        self.set_timeouts(timeout)?;
         self.request(&Request::Describe, &[])?;
         let mut held = BTreeMap::new();
         for _ in 0..SLOTS_MAX {
             match self.receive()? {
                 (Some(Reply::Holds(slot)), fds) => _ = held.insert(slot, fds.into()),
-                (Some(Reply::Described(id)), _) => return Ok((id, held)),
+                (Some(Reply::Described(id)), _) => {
+                    return self.set_timeouts(TIMEOUT).map(|()| (id, held));
+                }
                 _ => {}
             }
         }
@@ -173,7 +177,7 @@ impl Supervisor {
 
     /// The earlier process carries the packets until the new one has all tables.
     fn set_up(&mut self, process: &Process) -> io::Result<()> {
-        process.set_timeouts()?;
+        process.set_timeouts(TIMEOUT)?;
         for slot in [Slot::Status, Slot::Sockets] {
             let fds = lock(&self.shared.desired).held(slot).cloned();
             process.send((Command::Hold(slot), fds))?;
@@ -187,7 +191,7 @@ impl Supervisor {
         let mut sessions = Vec::new();
         if self.earlier.is_some() {
             // The answer shows that it has read all that.
-            process.describe()?;
+            process.describe(TIMEOUT)?;
         }
         let mut earlier = self.earlier.take().map(|(earlier, _)| earlier);
         match earlier.as_ref().map(Process::retire) {

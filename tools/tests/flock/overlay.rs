@@ -75,14 +75,23 @@ fn the_overlay_has_no_privileges_and_outlives_the_agent() {
 fn a_hung_agent_fences_only_the_pods_that_must_not_run_twice() {
     let flock = Flock::up("fence", 3);
     let (plain, plain_address) = pod(&flock, "plain", 1, "");
-    let (_, single) = pod(&flock, "single", 1, "[partition]\nduplicates = false\n");
+    let single_only = "[partition]\nduplicates = false\n";
+    let (_, single) = pod(&flock, "single", 1, single_only);
+    // A change of that key keeps the pod.
+    let changed = [("", single_only), (single_only, "")];
+    let [added, removed] =
+        [("added", changed[0]), ("removed", changed[1])].map(|(app, (old, new))| {
+            let first = pod(&flock, app, 1, old);
+            assert_eq!(pod(&flock, app, 1, new), first);
+            first.1
+        });
     eventually("it answers", || get(&plain, single));
     let (init, agent) = (flock.netns_pid("n1").unwrap(), flock.agent_of("n1").unwrap());
     [&init, &agent].into_iter().for_each(|pid| signal(pid, Signal::SIGSTOP));
     std::thread::sleep(Duration::from_secs(2));
-    let answers = (get(&plain, single), get(&plain, plain_address));
+    let answers = [single, plain_address, added, removed].map(|address| get(&plain, address));
     [&agent, &init].into_iter().for_each(|pid| signal(pid, Signal::SIGCONT));
-    assert_eq!(answers, (false, true));
+    assert_eq!(answers, [false, true, false, true]);
     eventually("it answers again", || get(&plain, single));
 }
 

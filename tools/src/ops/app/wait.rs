@@ -236,7 +236,11 @@ impl Wait<'_> {
 
     /// Reports a replica's state if it has changed.
     fn report(&mut self, pod: &Pod) {
-        let state = if pod.ready { "ready" } else { pod.state.as_str() };
+        let state = match (pod.node_alive, pod.ready) {
+            (false, _) => "lost",
+            (true, true) => "ready",
+            (true, false) => pod.state.as_str(),
+        };
         let has_problem = matches!(state, "exited" | "failed") && !pod.reason.is_empty()
             || state == "running" && is_explained(pod);
         let why = if has_problem { format!(": {}", pod.reason) } else { String::new() };
