@@ -98,17 +98,37 @@ fn pods(spec: &Spec) -> u32 {
     }
 }
 
+/// The specs of a deployment, which count in place of the stored ones.
+#[derive(Default)]
+struct NewSpecs<'a> {
+    specs: BTreeMap<AppKey, &'a Spec>,
+    /// Each named volume with each app that mounts it.
+    users: BTreeSet<(Owner, AppKey)>,
+}
+
+impl<'a> NewSpecs<'a> {
+    fn of(specs: &'a [Spec]) -> Self {
+        let mut index = Self::default();
+        for spec in specs {
+            let key = AppKey::of_spec(spec);
+            index.users.extend(spec.disk_volumes().map(|(owner, _)| (owner, key.clone())));
+            index.specs.insert(key, spec);
+        }
+        index
+    }
+}
+
 impl Sched {
     /// The group of `start`, through the volumes that `belongs` accepts. `submitted` are specs that
     /// replace the stored ones.
     fn group<'a>(
         &'a self,
         start: &Owner,
-        submitted: &'a [Spec],
+        submitted: &NewSpecs<'a>,
         belongs: &dyn Fn(&Owner) -> bool,
     ) -> Group<'a> {
         let spec_of = |key: &AppKey| {
-            let new = submitted.iter().find(|spec| AppKey::of_spec(spec) == *key);
+            let new = submitted.specs.get(key).copied();
             new.or_else(|| self.spec_of(key.namespace(), key.app()))
         };
         let (mut group, mut todo) = (Group::default(), vec![start.clone()]);
@@ -118,8 +138,10 @@ impl Sched {
             }
             let keys: Vec<AppKey> = match owner.is_named() {
                 true => {
-                    let stored = self.view.volumes.users(&owner).cloned();
-                    stored.chain(submitted.iter().map(AppKey::of_spec)).collect()
+                    let stored = self.view.volumes.users(&owner);
+                    let new = submitted.users.range((owner.clone(), AppKey::new("", ""))..);
+                    let new = new.take_while(|(own, _)| *own == owner).map(|(_, key)| key);
+                    stored.chain(new).cloned().collect()
                 }
                 false => vec![AppKey::new(&owner.namespace, &owner.app)],
             };
@@ -142,7 +164,11 @@ impl Sched {
     /// to it, as far as `is_here` accepts it.
     #[must_use]
     pub fn volume_group(&self, owner: &Owner, is_here: &dyn Fn(&Owner) -> bool) -> Vec<Owner> {
-        let others = self.group(owner, &[], is_here).owners.into_iter().filter(|o| o != owner);
+        let others = self
+            .group(owner, &NewSpecs::default(), is_here)
+            .owners
+            .into_iter()
+            .filter(|o| o != owner);
         std::iter::once(owner.clone()).chain(others).collect()
     }
 
@@ -171,7 +197,7 @@ impl Sched {
         wanted: Option<&str>,
     ) -> Result<String, VolumeError> {
         let first = &owners[0];
-        let group = self.group(first, &[], &|owner| owners.contains(owner));
+        let group = self.group(first, &NewSpecs::default(), &|owner| owners.contains(owner));
         if !first.is_named() && group.specs.is_empty() {
             return self.new_replica_home(from, first, wanted);
         }
@@ -292,15 +318,18 @@ impl Sched {
         });
         self.check_volume_quota(&growing.cloned().collect::<Vec<_>>())?;
         let (mut nodes, mut reserved) = (BTreeMap::new(), Reservations::new());
+        let index = NewSpecs::of(submitted);
         for volume in &new {
             if nodes.contains_key(&volume.owner) {
                 continue;
             }
             let group = match volume.is_replicated {
                 true => replicated_group(&volume.owner, submitted),
-                false => self.group(&volume.owner, submitted, &|_| true),
+                false => self.group(&volume.owner, &index, &|_| true),
             };
-            let members = || new.iter().filter(|volume| group.owners.contains(&volume.owner));
+            let members = new.iter().filter(|volume| group.owners.contains(&volume.owner));
+            let members = Vec::from_iter(members);
+            let members = || members.iter();
             let mut needs = Needs::of(group.specs.values().copied());
             members().for_each(|new| needs.add_volume(new.size_bytes, new.class.as_ref()));
             needs.demands.extend(volume.is_replicated.then_some(Demand::Drbd));
