@@ -34,7 +34,7 @@ pub mod keys;
 mod network;
 mod parse;
 pub use expr::selector::{SOURCE_APP_LABEL, Selector};
-pub use parse::{explained, is_cap_without_effect};
+pub use parse::{explained, is_cap_without_effect, is_capability};
 mod placement;
 mod scale;
 pub mod schedule;

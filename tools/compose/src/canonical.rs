@@ -234,6 +234,10 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
                     Node::text(&at, if option == "ro" { "true" } else { "false" }),
                 ));
             }
+            // Docker would mount it for writing.
+            "RO" | "Ro" | "readonly" | "read-only" | "read_only" => {
+                entries.push(("read_only", Node::text(&at, option)));
+            }
             "nocopy" => {
                 entries.push(("volume", map(&at, vec![("nocopy", Node::text(&at, "true"))])))
             }

@@ -38,6 +38,7 @@ mod kube;
 mod lan;
 mod lifecycle;
 mod load;
+mod losses;
 mod merge;
 mod mounts;
 mod names;
@@ -343,6 +344,7 @@ pub fn convert(files: &dyn Files, request: &Request) -> Result<Conversion, Error
         None => app::translate(files, request, load::load(files, request, &paths)?)?,
     };
     converted.values.iter().try_for_each(values::check_size)?;
+    losses::check(request, &converted)?;
     if request.is_offline {
         host_access::note_grants(&mut converted);
     }

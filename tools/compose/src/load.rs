@@ -192,11 +192,12 @@ pub(crate) fn objects(
         );
     }
     documents.iter_mut().for_each(|(_, document)| kube::keep_dates(document));
-    Ok(documents
-        .iter()
-        .all(|(_, it)| kube::is_object(it))
-        .then_some(documents)
-        .filter(|all| !all.is_empty()))
+    let is_compose = |it: &Node| it.get("services").or(it.get("include")).is_some();
+    match documents.iter().map(|(_, it)| it).find(|it| !kube::is_object(it)) {
+        None => Ok(Some(documents).filter(|all| !all.is_empty())),
+        Some(_) if documents.iter().any(|(_, it)| is_compose(it)) => Ok(None),
+        Some(other) => Err(Error::at(&other.at, "this manifest lacks `apiVersion` or `kind`")),
+    }
 }
 
 /// The project's name as release 5157855 read it, without parsing the file.

@@ -210,7 +210,10 @@ pub(crate) fn refusal(refused: &[Note]) -> Error {
     let words = BTreeSet::from_iter(refused.iter().filter_map(|note| note.force));
     let force = Vec::from_iter(words.iter().map(|word| format!("--force {word}"))).join(" ");
     let (heading, help) = match words.iter().all(|word| *word == schema::FORCE) {
-        true => ("this file has invalid values", "correct these values".to_owned()),
+        true => (
+            "this file has invalid values",
+            format!("correct these values, or go on without them with {force}"),
+        ),
         false => (
             "this file would behave differently on Quelea",
             format!("change the file, or accept these differences with {force}"),

@@ -50,7 +50,9 @@ fn split(text: &str) -> Option<Parts<'_>> {
     let (before, target) = rest.rsplit_once(':').unwrap_or(("", rest));
     let (address, published) = before.rsplit_once(':').unwrap_or(("", before));
     let address = address.trim_start_matches('[').trim_end_matches(']');
-    let fine = range(target).is_some() && (published.is_empty() || range(published).is_some());
+    let length = |text| range(text).map(|(first, last)| last - first);
+    let (inner, outer) = (length(target)?, length(published));
+    let fine = published.is_empty() || outer.is_some_and(|it| it == inner || it == 0 || inner == 0);
     fine.then_some(Parts { address, published, target, protocol })
 }
 
@@ -107,7 +109,7 @@ mod tests {
         ] {
             assert_eq!(parts(text).as_deref(), Some(expected), "{text}");
         }
-        for text in ["", "x", "80:", "0:80", "90-80", "70000:80"] {
+        for text in ["", "x", "80:", "0:80", "90-80", "70000:80", "9000-9010:80-85"] {
             assert!(parts(text).is_none(), "{text}");
         }
     }

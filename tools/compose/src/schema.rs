@@ -12,6 +12,8 @@
 pub(crate) mod compose;
 pub(crate) mod kubernetes;
 
+use sched::spec::diag::distance;
+
 use crate::Error;
 use crate::clip::clipped;
 use crate::note::{Notes, Weight};
@@ -20,6 +22,8 @@ use crate::yaml::{Node, Value};
 
 /// The `--force` value that accepts an invalid value, which then counts as not set.
 pub(crate) const FORCE: &str = "invalid-values";
+/// How the note on a deployed app's invalid value begins.
+pub(crate) const ONLY_DEPLOYED: &str = "invalid, and accepted only because the app is deployed: ";
 /// Entries of one list. A spec takes far fewer.
 pub(crate) const ENTRIES_MAX: usize = 2000;
 /// The length of any value but [`Form::Content`]. Readers copy names and paths many times.
@@ -50,7 +54,7 @@ pub(crate) enum Form {
     Measure(&'static str, fn(&str) -> bool),
     List(&'static Form),
     /// Keys, separated by spaces, with their form. A `*` stands for any text; the first match wins.
-    Map(&'static [(&'static str, Form)]),
+    Map(Fields),
     AnyOf(&'static [Form]),
     /// The form, or an empty string.
     OrEmpty(&'static Form),
@@ -60,6 +64,8 @@ pub(crate) enum Form {
     /// The form, for a field that restricts an app. An invalid value stops a deployed app's update.
     Restriction(&'static Form),
 }
+
+type Fields = &'static [(&'static str, Form)];
 
 /// Whose rules apply.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -159,6 +165,26 @@ fn is_match(pattern: &str, key: &str) -> bool {
     }
 }
 
+/// The field that a key without a form is a misspelling of, unless the map has that as well.
+fn intended(fields: Fields, key: &str, map: &Node) -> Option<(&'static str, &'static Form)> {
+    // A service's unknown keys have an error of their own.
+    fields.last().filter(|(keys, _)| *keys != "x-*")?;
+    let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
+    let written = plain(Some(key).filter(|it| it.len() < SHOWN_BYTES_MAX && !is_valid_key(it))?);
+    let is_near = |known: &str| match written.len() {
+        ..4 => plain(known) == written,
+        length => length.abs_diff(plain(known).len()) < 2 && distance(&plain(known), &written) < 2,
+    };
+    let all = fields.iter().flat_map(|(keys, form)| keys.split(' ').map(move |it| (it, form)));
+    let has = |known: &str| map.entries().iter().any(|(key, _)| key.name == known);
+    all.filter(|(known, _)| !known.contains('*')).find(|(known, _)| is_near(known) && !has(known))
+}
+
+/// Keys that are valid without a form, although they resemble one that has a form.
+fn is_valid_key(key: &str) -> bool {
+    key == "clusterIPs" || key.starts_with("x-")
+}
+
 /// A field, as messages name it.
 #[derive(Clone, Copy, Default)]
 struct Field<'a> {
@@ -225,6 +251,11 @@ impl Checker<'_> {
                     };
                     if let Some((_, form)) = fields.iter().find(has_key) {
                         self.visit(form, field.child(&key.name), value)?;
+                    } else if let Some((known, form)) = intended(fields, &key.name, node) {
+                        let mut field = field.child(&key.name);
+                        field.restricts |= matches!(form, Form::Restriction(_));
+                        self.refuse(field, value, format!("unknown key; did you mean `{known}`?"));
+                        value.consume();
                     }
                 }
             }
@@ -276,10 +307,16 @@ impl Checker<'_> {
             }
             _ => format!("`{}`", clipped(text, SHOWN_BYTES_MAX)),
         };
+        // Its reader takes it as it is written.
+        let is_data = form.is_content() && !matches!(field.key, "command" | "args" | "entrypoint");
         match form.verdict(self.dialect, kind, &read) {
             Verdict::Valid => {}
             Verdict::Misquoted if kind == Type::String => {
                 self.tolerate(field, node, "write it without quotes")
+            }
+            // YAML reads 0755 as 493, and 1.10 as 1.1.
+            Verdict::Misquoted if read != text && kind == Type::Number && !is_data => {
+                self.refuse(field, node, "YAML would change it; write it in quotes".into());
             }
             Verdict::Misquoted => self.tolerate(field, node, "write it in quotes, as a string"),
             verdict => {
@@ -313,7 +350,7 @@ impl Checker<'_> {
     fn refuse(&mut self, field: Field<'_>, node: &Node, problem: String) {
         node.mark_reported();
         if self.is_deployed && !field.restricts {
-            let note = format!("invalid, and accepted only because the app is deployed: {problem}");
+            let note = format!("{ONLY_DEPLOYED}{problem}");
             self.notes.add(Weight::Lacking, &field.name(), self.name, &node.at, note);
         } else {
             self.notes.change(FORCE, &field.name(), self.name, &node.at, problem);

@@ -149,6 +149,23 @@ fn as_stored(argument: &str, names_app: bool) -> String {
     }
 }
 
+/// `laravel.test` is the Compose service of that name, unless there is an app `laravel`.
+async fn respell_dotted(context: &Context, scope: Option<&str>, argument: &mut String) {
+    let whole = argument.split(':').next().unwrap_or_default();
+    let (typed, replica) = whole.split_once('/').map_or((scope, whole), |(a, b)| (Some(a), b));
+    let slot = replica.rsplit_once('.').filter(|(_, last)| last.parse::<u32>().is_ok());
+    let service = slot.map_or(replica, |(service, _)| service);
+    let Some((head, _)) = service.split_once('.') else { return };
+    let project = typed.map(str::to_owned).or_else(namespace::local_project);
+    let Some(project) = project else { return };
+    let app = compose::project_name(service);
+    let has = async |app| has_app(context, &project, app).await.ok();
+    if has(&app).await == Some(true) && has(head).await == Some(false) {
+        let start = whole.len() - replica.len();
+        argument.replace_range(start..start + service.len(), &app);
+    }
+}
+
 pub(super) async fn apply(
     context: &mut Context,
     global: &Global,
@@ -191,7 +208,11 @@ pub(super) async fn apply(
             *name = format!("{scope}/");
         }
         if !((takes_project || is_rm) && crate::ops::app::stack::is_file(name)) {
-            *name = as_stored(name, object != Object::Other || is_rm);
+            let names_app = object != Object::Other || is_rm;
+            *name = as_stored(name, names_app);
+            if names_app {
+                respell_dotted(context, scope.as_deref(), name).await;
+            }
         }
         let Some(app) = bare(name, takes_project || is_rm) else { continue };
         let namespace = match &scope {

@@ -15,7 +15,7 @@ mod security;
 mod selector_lint;
 mod syntax;
 mod values;
-pub use security::is_cap_without_effect;
+pub use security::{is_cap_without_effect, is_capability};
 pub use syntax::explained;
 pub(super) use {devices::is_cdi_kind, security::is_host_capability};
 mod job;

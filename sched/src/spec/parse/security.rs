@@ -73,6 +73,12 @@ pub fn is_cap_without_effect(cap: &str) -> bool {
     CAPS_WITHOUT_EFFECT.iter().any(|(name, _)| *name == cap)
 }
 
+/// Whether Linux has a capability of this name (without `CAP_`).
+#[must_use]
+pub fn is_capability(cap: &str) -> bool {
+    CAPS.contains(&cap) || is_cap_without_effect(cap) || is_host_capability(cap)
+}
+
 pub(in crate::spec) fn is_host_capability(cap: &str) -> bool {
     HOST_CAPS.contains(&cap) || is_cap_without_effect(cap)
 }

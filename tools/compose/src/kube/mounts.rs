@@ -95,6 +95,8 @@ pub(super) fn mounts(
                 let note =
                     format!("the pod has no volume `{}`, so nothing is mounted", text("name"));
                 cx.notes.add(Weight::Lacking, "volumeMounts", name, &mount.at, note);
+                // It is an invalid value.
+                mount.get("name").and_then(|it| it.parsed(|_| None::<()>));
             }
         }
     }

@@ -6,7 +6,7 @@ use super::Form::{
     self, Any, AnyOf, Boolean, Content, Integer, Lenient, List, Map, Measure, OrEmpty, Pattern,
     Restriction, Scalar, Text, Word,
 };
-use super::kubernetes::CAPABILITY;
+use super::kubernetes::{CAPABILITY, DROPPED};
 use super::{Checker, Dialect, always, is_address};
 use crate::load::Project;
 use crate::note::Notes;
@@ -100,7 +100,8 @@ const SERVICE: Form = Map(&[
     ("user", Restriction(&Text)),
     ("read_only", Restriction(&Boolean)),
     ("init privileged stdin_open tty use_api_socket attach oom_kill_disable", Boolean),
-    ("cap_add cap_drop", List(&CAPABILITY)),
+    ("cap_add", List(&CAPABILITY)),
+    ("cap_drop", DROPPED),
     ("security_opt links volumes_from tmpfs profiles dns dns_opt dns_search x-ports", TEXTS),
     ("expose group_add", List(&Measure("a name or a number", always))),
     (

@@ -21,7 +21,11 @@ pub(crate) fn of_kind(kind: &str) -> &'static Form {
         "CronJob" => &Map(&[("spec", CRON_JOB)]),
         "Service" => &Map(&[("spec", SERVICE)]),
         "ConfigMap" => &Map(&[("data", STRINGS), ("binaryData", BASE64), ("immutable", Boolean)]),
-        "Secret" => &Map(&[("stringData", STRINGS), ("data", BASE64), ("immutable", Boolean)]),
+        "Secret" => &Map(&[
+            ("stringData", Restriction(&STRINGS)),
+            ("data", Restriction(&BASE64)),
+            ("immutable", Boolean),
+        ]),
         "PersistentVolumeClaim" => &Map(&[("spec", CLAIM)]),
         "PersistentVolume" => &Map(&[("spec", PERSISTENT_VOLUME)]),
         "HorizontalPodAutoscaler" => &Map(&[("spec", AUTOSCALER)]),
@@ -290,17 +294,18 @@ const SECURITY: Form = Restriction(&Map(&[
     ("runAsUser runAsGroup fsGroup", COUNT),
     ("supplementalGroups", List(&COUNT)),
     ("runAsNonRoot readOnlyRootFilesystem privileged allowPrivilegeEscalation", Boolean),
-    ("capabilities", Map(&[("add drop", List(&CAPABILITY))])),
+    ("capabilities", Map(&[("add", List(&CAPABILITY)), ("drop", DROPPED)])),
     ("seccompProfile appArmorProfile", PROFILE),
     ("sysctls", List(&Map(&[("name value", Text)]))),
 ]));
-/// The API server accepts any text, and a misspelt entry of `drop` drops nothing.
-pub(super) const CAPABILITY: Form = Lenient(
-    &Pattern("a capability such as NET_ADMIN", |text| {
-        !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_')
-    }),
-    always,
-);
+/// The API server accepts any text.
+pub(super) const CAPABILITY: Form = Lenient(&KNOWN_CAPABILITY, always);
+/// A misspelt entry would drop nothing.
+pub(super) const DROPPED: Form = Restriction(&List(&KNOWN_CAPABILITY));
+const KNOWN_CAPABILITY: Form = Pattern("a capability such as NET_ADMIN", |text| {
+    let name = text.to_ascii_uppercase();
+    name == "ALL" || sched::spec::is_capability(name.trim_start_matches("CAP_"))
+});
 
 const CONTAINER: Form = Map(&[
     ("name", LABEL),

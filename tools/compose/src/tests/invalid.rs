@@ -68,6 +68,15 @@ fn an_invalid_value_is_refused_with_its_place_and_the_accepted_forms() {
         (MANIFEST, ("[a]", "[{ a: b }]"), "expected a string, found a map"),
         (MANIFEST, ("port: 80,", "port: 65536,"), "from 1 to 65535"),
         (MANIFEST, ("aGk=", "hunter2!"), "data.k (s): expected base64, found another value\n"),
+        (MANIFEST, ("[a]", "[0755]"), "YAML would change it; write it in quotes"),
+        (MANIFEST, ("[a]", "[1.10]"), "YAML would change it"),
+        (MANIFEST, ("Filesystem", "FileSystem"), "did you mean `readOnlyRootFilesystem`?"),
+        (MANIFEST, ("{ name: s }", "{ name: s, namepsace: a }"), "did you mean `namespace`?"),
+        (MANIFEST, ("{ name: v, mount", "{ name: w, mount"), "volumeMounts.name (web)"),
+        (MANIFEST, ("kind: Secret", "Kind: Secret"), ":26:1: this manifest lacks"),
+        (PROJECT, ("tty: true", "cap_drop: [NET_RAWW]"), "expected a capability"),
+        (PROJECT, ("tty: true", "volumes: ['/a:/a:RO']"), "found `RO`"),
+        (PROJECT, ("tty: true", "ports: [{ target: 1, hostip: '::1' }]"), "mean `host_ip`?"),
         (PROJECT, ("tty: true", "tty: ture"), ":4:10: tty (web): expected true or false"),
         (PROJECT, ("tty: true", "tty: ${UNSET}"), "is a variable not set?"),
         (PROJECT, ("start-first", "Start-First"), "expected stop-first or start-first"),
@@ -97,6 +106,26 @@ fn a_deployed_app_gets_a_warning_unless_the_value_restricts_it() {
         }
         assert!(edited(file, edit, &deployed(&file.replace("web", "other"))).is_err(), "{edit:?}");
     }
+}
+
+#[test]
+fn a_new_mistake_takes_nothing_from_a_deployed_app() {
+    for (edit, loss) in [
+        (("replicas: 3", "replicas: ${N}"), "web would lose 2 of its replicas"),
+        (("[{ name: v, mountPath: /v }]", "{ name: v, mountPath: /v }"), "its mount /v"),
+        (("UDP", "udp"), "its published UDP port 53"),
+        (("args: [a]", "args: a"), "its arguments"),
+    ] {
+        let error = edited(MANIFEST, edit, &deployed(MANIFEST)).unwrap_err().to_string();
+        assert!(error.contains(loss) && error.contains("--force invalid-values"), "{error}");
+        // As release 0.5 has deployed it.
+        let text = MANIFEST.replace(edit.0, edit.1);
+        let specs = vec![in_flock(&text, &Flock::default(), &["all"]).unwrap().spec("web")];
+        let flock = Flock { specs, ..Flock::default() };
+        let done = edited(&text, ("image: i", "image: j"), &flock).unwrap();
+        assert!(done.notes_text().contains("is deployed"), "{edit:?}");
+    }
+    assert!(edited(MANIFEST, ("aGk=", "hunter2!"), &deployed(MANIFEST)).is_err());
 }
 
 #[test]

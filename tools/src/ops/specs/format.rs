@@ -31,7 +31,9 @@ pub fn is_foreign(file: &Path, text: &str) -> bool {
         has_extension(file, &["yaml", "yml", "json"])
             || !has_extension(file, &["toml"]) && opens_block()
     };
-    compose::is_foreign(text) || is_yaml() && !names_app(text)
+    // That is what a failed `helm template` leaves.
+    let is_empty_pipe = file == Path::new("-") && content_lines(text).next().is_none();
+    compose::is_foreign(text) || is_empty_pipe || is_yaml() && !names_app(text)
 }
 
 /// Refuses a file that is neither a Compose file nor a manifest, unless it overrides a Compose
@@ -57,6 +59,12 @@ pub(super) fn check_files(files: &[PathBuf]) -> Result<()> {
     match content_lines(&text).next() {
         None => bail!("{name} is empty; {needs}"),
         Some(_) if names_app(&text) => bail!("{name} is a spec, and needs no conversion"),
+        Some(line)
+            if line.starts_with('{')
+                && let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&text) =>
+        {
+            bail!("{name} is not valid JSON: {error}")
+        }
         Some(line) => bail!("{name} begins with `{}`; {needs}", shortened(line.trim(), 80)),
     }
 }
@@ -132,6 +140,11 @@ mod tests {
             ("stack", "Services:\n  web: {image: i}", "begins with `Services:`"),
             ("pod.yaml", "kind: Pod\n", "manifest `apiVersion:`"),
             ("pod.json", "{\"kind\": \"Pod\"}", "manifest `apiVersion:`"),
+            (
+                "cut.json",
+                "{\"services\": {",
+                "not valid JSON: EOF while parsing an object at line 1",
+            ),
             ("kustomization.yaml", "resources: [a.yaml]", "kubectl kustomize"),
             ("web.toml", "app:\n", "web.toml: 1 error"),
         ] {

@@ -46,13 +46,16 @@ pub(super) struct Head {
 
 impl Head {
     pub(super) fn new(
-        names: BTreeMap<String, String>,
+        mut names: BTreeMap<String, String>,
         uri: Uri,
         headers: &HeaderMap,
         is_json: bool,
     ) -> Result<Self, Problem> {
         // They become parts of a node's paths.
-        for (kind, name) in &names {
+        for (kind, name) in &mut names {
+            if kind == "app" {
+                *name = crate::ops::namespace::as_stored(name);
+            }
             let (is_valid, form) = match kind.as_str() {
                 "revision" => (name.parse::<u64>().is_ok(), "a number"),
                 "name" => (sched::spec::bounds::is_value_name(name), "letters, digits, -, _ and ."),

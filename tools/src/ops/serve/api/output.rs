@@ -90,7 +90,7 @@ impl Answer for Lines {
 
 /// The app of a parameter, as `PROJECT/APP`.
 fn only(call: &Call, app: Option<&str>) -> Result<Option<String>, Problem> {
-    match app {
+    match app.map(crate::ops::namespace::as_stored).as_deref() {
         Some(app) if !identity::name_is_valid(app) => {
             Err(bad_request(format!("{app:?} is not the name of an app")))
         }
