@@ -4,6 +4,7 @@
 //! A folder in `tools/xtask/stacks` has the file, what it mounts, and `check.sh`, which runs in a
 //! container. One of the settings is 1111, and the update makes it 2222.
 
+mod clusters;
 mod images;
 
 use std::path::Path;
@@ -118,7 +119,7 @@ const STACKS: [Stack; 5] = [
 ];
 
 pub(crate) fn names() -> Vec<&'static str> {
-    STACKS.iter().map(|stack| stack.name).collect()
+    STACKS.iter().map(|stack| stack.name).chain(clusters::NAMES).collect()
 }
 
 /// The smallest one, for CI.
@@ -126,12 +127,22 @@ pub(crate) fn stage() -> Result<()> {
     run(&["etcd".into()])
 }
 
-/// Runs these stacks, or all, one after the other on one flock.
+/// Runs these stacks, or all, one after the other.
 pub(crate) fn run(names: &[String]) -> Result<()> {
-    let wanted = STACKS.iter().filter(|it| names.is_empty() || names.iter().any(|n| n == it.name));
-    let wanted = Vec::from_iter(wanted);
+    let is_wanted = |name: &str| names.is_empty() || names.iter().any(|it| it == name);
+    let wanted = Vec::from_iter(STACKS.iter().filter(|stack| is_wanted(stack.name)));
+    let mut failed = if wanted.is_empty() { Vec::new() } else { run_on_one_flock(&wanted)? };
+    for name in clusters::NAMES.into_iter().filter(|name| is_wanted(name)) {
+        failed.extend((!clusters::run(name)?).then_some(name));
+    }
+    ensure!(failed.is_empty(), "these stacks do not work: {}", failed.join(", "));
+    Ok(())
+}
+
+/// Returns the names of those that fail.
+fn run_on_one_flock(wanted: &[&Stack]) -> Result<Vec<&'static str>> {
     // All but the stack of CI share a layer, which takes minutes to build.
-    let is_small = names == ["etcd"];
+    let is_small = wanted.iter().all(|stack| stack.name == "etcd");
     let built = if is_small { &STACKS[..1] } else { &STACKS[..] };
     let mut packages =
         Vec::from_iter(built.iter().flat_map(|it| it.packages).copied().chain(["curl"]));
@@ -159,8 +170,7 @@ pub(crate) fn run(names: &[String]) -> Result<()> {
         );
         flock.quelea(&["rm", "--namespace", stack.name, "--yes"])?;
     }
-    ensure!(failed.is_empty(), "these stacks do not work: {}", failed.join(", "));
-    Ok(())
+    Ok(failed)
 }
 
 fn exercise(flock: &Flock, stack: &Stack) -> Result<()> {
