@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use crate::error::ApiError;
 use crate::node::cluster::AppKey;
-use crate::node::command::{Connect, ReportLoad};
+use crate::node::command::{ConnectToClaim, ReportLoad};
 use crate::node::{Cluster, LocalPods, Services};
 use crate::state::ServerState;
 
@@ -159,9 +159,8 @@ fn measure(target: &Target, before: &Baseline, next: &mut Baseline, elapsed: Dur
 async fn scrape_all(shared: &ServerState, target: &Target, load: &mut Load) {
     let Some(metric) = &target.metric else { return };
     let mut scrapes = JoinSet::new();
-    for (_, pod, _) in &target.pods {
-        let (namespace, pod) = (target.key.0.clone(), pod.clone());
-        let connect = Connect { namespace, pod, port: metric.port };
+    for (claim, pod, _) in &target.pods {
+        let connect = ConnectToClaim { claim: claim.clone(), pod: pod.clone(), port: metric.port };
         let scrape = scrape(shared.clone(), connect, metric.clone());
         scrapes.spawn(tokio::time::timeout(SCRAPE_TIMEOUT, scrape));
     }
@@ -172,7 +171,7 @@ async fn scrape_all(shared: &ServerState, target: &Target, load: &mut Load) {
 }
 
 /// Through the pod's shim, so that no network policy is in the way.
-async fn scrape(shared: ServerState, connect: Connect, metric: ScaleMetric) -> Option<f64> {
+async fn scrape(shared: ServerState, connect: ConnectToClaim, metric: ScaleMetric) -> Option<f64> {
     let socket = shared.core.command(connect).await.ok()?.ok()?.await.ok()?.ok()?;
     let stream = std::net::TcpStream::from(socket);
     stream.set_nonblocking(true).ok()?;

@@ -200,7 +200,10 @@ commands! { n:
     CloseStdin { claim: String, container: String } -> () = n.pods.close_stdin(&claim, &container);
     /// Requests a connection to a port of a pod.
     Connect { namespace: String, pod: String, port: u16 } -> Result<Answer<OwnedFd>, Error>
-        = n.pods.connect(&namespace, &pod, port);
+        = n.pods.find(&namespace, &pod).and_then(|claim| n.pods.connect(&claim, &pod, port));
+    /// The same for one claim: during an update, two pods share a name.
+    ConnectToClaim { claim: String, pod: String, port: u16 } -> Result<Answer<OwnedFd>, Error>
+        = n.pods.connect(&claim, &pod, port);
     /// Requests a fresh status from a pod's shim.
     RefreshPod { namespace: String, pod: String } -> Result<Option<Answer<()>>, Error>
         = n.pods.refresh(&namespace, &pod);

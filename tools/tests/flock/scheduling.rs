@@ -220,3 +220,22 @@ fn an_app_scales_up_by_its_own_metric_and_by_cpu() {
         ready_on(&flock, "hello").len() == 3 && ready_on(&flock, "spin").len() == 2
     });
 }
+
+#[test]
+fn the_serving_pod_is_measured_beside_its_stuck_successor() {
+    let flock = Flock::up("stuck-scale", 1);
+    let spec = |port: u16, target: f32| {
+        let text = format!(
+            "app = 'web'\nupdate.watch = '1s'\n\
+             scale = {{ max = 2, metric = {{ http = ':8080/metrics', name = 'hello_up', target = {target} }} }}\n\
+             [[container]]\nname = 'c'\nimage = 'hello'\nenv.PORT = '{port}'\n\
+             ready = {{ http = ':8080/healthz', every = '1s' }}\n"
+        );
+        flock.file("web.toml", &text)
+    };
+    flock.ok(&["run", &spec(8080, 1.0)]);
+    flock.ok(&["run", "--detach", &spec(9090, 1.0)]);
+    eventually("the successor runs", || flock.ok(&["ps"]).contains("Connection refused"));
+    flock.ok(&["run", "--detach", &spec(9090, 0.5)]);
+    eventually("the old version has scaled up", || ready_on(&flock, "web").len() == 2);
+}

@@ -230,12 +230,11 @@ impl LocalPods {
     /// Requests a connection to a port of a pod.
     pub(crate) fn connect(
         &mut self,
-        namespace: &str,
+        claim: &str,
         pod: &str,
         port: u16,
     ) -> Result<Answer<OwnedFd>, Error> {
-        let claim = self.find(namespace, pod)?;
-        let connection = self.connection(&claim);
+        let connection = self.connection(claim);
         let connection = connection.ok_or_else(|| not_running(pod))?;
         check_limit(connection.sessions.connecting.len(), pod)?;
         let id = connection.shim.connect(port).map_err(|e| unsent(pod, e))?;

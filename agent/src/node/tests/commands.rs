@@ -135,6 +135,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
         "Attach" => drop(rig.command(Attach { namespace, pod, container: None })),
         "CloseStdin" => rig.command(CloseStdin { claim, container: "main".into() }),
         "Connect" => drop(rig.command(Connect { namespace, pod, port: 80 })),
+        "ConnectToClaim" => drop(rig.command(ConnectToClaim { claim, pod, port: 80 })),
         "RefreshPod" => drop(rig.command(RefreshPod { namespace, pod })),
         "ExpectFiles" => {
             let copy = rng.random();
