@@ -45,6 +45,14 @@ const KUBERNETES: &[Difference] = &[
         |spec| spec.containers.iter().flat_map(|it| &it.secrets).any(|it| it.env.is_some()),
         "one in a variable is also a file in /run/secrets",
     ),
+    (
+        "disk limits",
+        |spec| {
+            spec.containers.iter().any(|it| it.disk_bytes.is_some())
+                || spec.volumes.iter().any(|it| it.kind == VolumeKind::Scratch && it.size_bytes > 0)
+        },
+        "a pod that exceeds one is killed without a stop signal",
+    ),
 ];
 
 impl Conversion {

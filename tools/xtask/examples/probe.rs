@@ -29,6 +29,10 @@ const LINGER: Duration = Duration::from_millis(300);
 static IS_SICK: AtomicBool = AtomicBool::new(false);
 /// The connections that wait for the stop signal.
 static WATCHERS: Mutex<Vec<UnixStream>> = Mutex::new(Vec::new());
+/// What has happened so far, and the connections that get each further line.
+static JOURNAL: Mutex<(String, Vec<UnixStream>)> = Mutex::new((String::new(), Vec::new()));
+/// A hook takes so long, which shows who waits for it.
+const HOOK_TIME: Duration = Duration::from_secs(4);
 
 fn variable(name: &str) -> String {
     env::var(name).unwrap_or_default()
@@ -54,6 +58,12 @@ fn main() -> Result<()> {
             writeln!(stream, "health")?;
             ensure!(io::read_to_string(stream)? == "true", "unhealthy");
         }
+        Some("hook") => {
+            sleep(HOOK_TIME);
+            let mut stream = UnixStream::connect_addr(&address)?;
+            writeln!(stream, "hook")?;
+            io::read_to_string(stream)?;
+        }
         Some("job") => {
             sleep(Duration::from_secs(1));
             mark();
@@ -72,6 +82,12 @@ fn serve(address: &SocketAddr) -> Result<()> {
         ("@healthy".into(), healthy_ms.to_string()),
         ("start.files".into(), listing(Path::new("/m/job"))),
     ]);
+    record(&format!("starts with {}", listing(Path::new("/m/e"))));
+    spawn(move || warm_up(healthy_ms));
+    if let Ok(port) = variable("PROBE_HOOK_PORT").parse() {
+        let hooks = TcpListener::bind(("0.0.0.0", port))?;
+        spawn(move || hooks.incoming().flatten().for_each(|it| drop(answer_hook(&it))));
+    }
     let port = ("0.0.0.0", variable("PROBE_PORT").parse().unwrap_or(80));
     if let (Ok(tcp), Ok(udp)) = (TcpListener::bind(port), UdpSocket::bind(port)) {
         spawn(move || {
@@ -91,6 +107,7 @@ fn serve(address: &SocketAddr) -> Result<()> {
         }
     });
     let signal = signals.wait()?;
+    record(&format!("gets {signal}"));
     for mut watcher in WATCHERS.lock().iter().flat_map(|all| all.iter()) {
         write!(watcher, "{signal} {}", now_ms())?;
     }
@@ -98,7 +115,45 @@ fn serve(address: &SocketAddr) -> Result<()> {
     for mut watcher in WATCHERS.lock().iter().flat_map(|all| all.iter()) {
         write!(watcher, " {}", now_ms())?;
     }
+    record("exits");
     Ok(())
+}
+
+/// The container's name is its service and the ordinal of its pod.
+fn record(what: &str) {
+    let host = read("/proc/sys/kernel/hostname");
+    let ordinal = host.trim().rsplit('-').next().unwrap_or_default();
+    let line = format!("{} {}{ordinal} {what}\n", now_ms(), service());
+    if let Ok(mut journal) = JOURNAL.lock() {
+        journal.0 += &line;
+        journal.1.retain_mut(|reader| reader.write_all(line.as_bytes()).is_ok());
+    }
+}
+
+/// Records the families of each name's addresses shortly before it becomes ready.
+fn warm_up(healthy_ms: u128) {
+    let rest = || Duration::from_millis(healthy_ms.saturating_sub(now_ms()) as u64);
+    if rest().is_zero() {
+        return;
+    }
+    sleep(rest() * 3 / 4);
+    let host = read("/proc/sys/kernel/hostname");
+    for name in variable("PROBE_NAMES").split_whitespace() {
+        let found = (name.replace("OWN", host.trim()), 0).to_socket_addrs();
+        let families = found.into_iter().flatten().map(|it| if it.is_ipv4() { 4 } else { 6 });
+        record(&format!("resolves {name} to {:?}", Vec::from_iter(families)));
+    }
+    sleep(rest());
+    record("is ready");
+}
+
+fn answer_hook(mut stream: &TcpStream) -> io::Result<()> {
+    let lines = BufReader::new(stream).lines().map_while(Result::ok);
+    let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+    sleep(HOOK_TIME);
+    let path = head.first().and_then(|line| line.split(' ').nth(1));
+    record(&format!("answers {}", path.unwrap_or_default()));
+    stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
 }
 
 fn obey(mut stream: UnixStream, mut facts: Facts, healthy_ms: u128) -> Result<()> {
@@ -109,6 +164,18 @@ fn obey(mut stream: UnixStream, mut facts: Facts, healthy_ms: u128) -> Result<()
         ["sicken"] => IS_SICK.store(true, Relaxed),
         ["exit", code] => process::exit(code.parse()?),
         ["mark"] => mark(),
+        ["hook"] => record("has run its hook"),
+        ["fill", dir] => {
+            record("writes too much");
+            fs::write(Path::new(dir).join("large"), vec![1; 40 << 20])?;
+        }
+        ["state"] => write!(stream, "{} {}", variable("PROBE_VERSION"), now_ms() > healthy_ms)?,
+        ["journal"] => {
+            if let Ok(mut journal) = JOURNAL.lock() {
+                stream.write_all(journal.0.as_bytes())?;
+                journal.1.push(stream);
+            }
+        }
         ["watch"] => drop(WATCHERS.lock().map(|mut all| all.push(stream))),
         ["look", names @ ..] => {
             describe_process(&mut facts)?;

@@ -8,6 +8,7 @@ mod manual;
 mod probes;
 mod project;
 mod systems;
+mod timeline;
 mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};

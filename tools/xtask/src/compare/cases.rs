@@ -30,6 +30,10 @@ impl Case {
         self.name.split('/').next().unwrap_or_default()
     }
 
+    fn is_timeline(&self) -> bool {
+        self.part.get("trial").is_some_and(|trial| trial.get("steps").is_some())
+    }
+
     fn resources(&self) -> impl Iterator<Item = &str> {
         self.uses.iter().map(String::as_str).chain([self.key()])
     }
@@ -99,9 +103,10 @@ impl Catalog {
     /// The same seed draws the same cases, while their file is unchanged.
     pub(super) fn combine(&self, seed: u64) -> Vec<&Case> {
         let (mut state, mut chosen) = (seed, Vec::<&Case>::new());
+        let cases = Vec::from_iter(self.cases.iter().filter(|case| !case.is_timeline()));
         for _ in 0..DRAWS {
             state = (state ^ (state >> 29)).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            let case = &self.cases[(state >> 33) as usize % self.cases.len()];
+            let case = cases[(state >> 33) as usize % cases.len()];
             if !chosen
                 .iter()
                 .flat_map(|it| it.resources())

@@ -33,7 +33,7 @@ pub(super) fn find(prefix: &str) -> Vec<Probe> {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let read = |name| fs::read_to_string(entry.path().join(name)).ok();
         read("comm").filter(|name| name == "probe\n")?;
-        read("cmdline").filter(|line| !line.contains("\0health"))?;
+        read("cmdline").filter(|line| !line.contains("\0health") && !line.contains("\0hook"))?;
         let socket =
             read("environ")?.split('\0').find_map(|it| it.strip_prefix("PROBE="))?.to_owned();
         let probe = Probe { service: socket.strip_prefix(prefix)?.to_owned(), pid, socket };

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::Peer;
 use super::cases::Case;
+use super::timeline::Step;
 
 pub(super) const FILE: &str = "compose.yaml";
 const OTHER_FILES: [(&str, &str); 5] = [
@@ -39,6 +40,8 @@ pub(super) struct Script {
     pub(super) fault: Option<String>,
     /// Whether the project is deployed again after its removal.
     pub(super) again: bool,
+    /// With these, the trial is a [timeline](super::timeline) instead.
+    pub(super) steps: Vec<Step>,
 }
 
 pub(super) struct Project<'a> {
@@ -83,6 +86,18 @@ impl<'a> Project<'a> {
 
     pub(super) fn script(&self) -> Result<Script> {
         Ok(serde_json::from_str(&self.expand(&self.merged["trial"]))?)
+    }
+
+    /// The project as one step of a timeline deploys it.
+    pub(super) fn at(&self, step: &Step) -> Self {
+        let mut merged = self.merged.clone();
+        let spec = json!({ "replicas": step.replicas, "serviceName": "%ID" });
+        merge(&mut merged["workload"], json!({ "kind": "StatefulSet", "spec": spec }));
+        let env = [json!({ "name": "PROBE_VERSION", "value": step.version.to_string() })];
+        for name in ["a", "b"] {
+            merged.get_mut(name).into_iter().for_each(|it| merge(it, json!({ "env": env })));
+        }
+        Self { name: self.name.clone(), cases: self.cases.clone(), merged, ..*self }
     }
 
     fn expand(&self, value: &Value) -> String {

@@ -11,7 +11,7 @@ use testkit::Flock;
 use super::docker::Docker;
 use super::project::FILE;
 use super::{Peer, messages};
-use crate::bench::peers::kubernetes::{self, Kubernetes};
+use crate::bench::peers::kubernetes::{self, Kubernetes, Profile};
 use crate::bench::peers::rack::{shell, text};
 use crate::bench::peers::{Setup, beside};
 use crate::run;
@@ -50,7 +50,7 @@ pub(super) fn start(peer: Peer, built: &Path, probe: &Path) -> Result<(Box<dyn S
         docker.build_and_push(&flock.dir.join("image"), &flock)?;
         return Ok((Box::new(docker), Quelea { flock, host }));
     }
-    let (cluster, _) = kubernetes::boot(&Setup::new(built.to_owned()), false)?;
+    let (cluster, _) = kubernetes::boot(&Setup::new(built.to_owned()), Profile::Complete)?;
     let (host, image) = (cluster.host(), flock.path("probe"));
     start_flock(host)?;
     let mut pack =

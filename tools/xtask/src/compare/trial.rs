@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::probes::{self, Probe};
 use super::project::{Project, Script};
 use super::systems::System;
+use super::timeline;
 
 const POLL: Duration = Duration::from_millis(700);
 const START_TIMEOUT: Duration = Duration::from_secs(150);
@@ -55,6 +56,12 @@ pub(super) fn run(project: &Project, systems: [&dyn System; 2]) -> Result<[Obser
             seen: Observation::default(),
         }
     });
+    if !script.steps.is_empty() {
+        both(&mut sides, |side| {
+            timeline::run(project, side.system, &side.prefix).map(|seen| side.seen = seen)
+        })?;
+        return Ok(sides.map(|side| side.seen));
+    }
     let result = play(&mut sides, script);
     if result.is_err() {
         let _ = both(&mut sides, |side| side.system.down(&side.dir));

@@ -10,4 +10,10 @@ kube-scheduler --kubeconfig=../kubeconfig \
 kube-controller-manager --kubeconfig=../kubeconfig --cert-dir=manager \
     --service-account-private-key-file=../accounts.key \
     ${TUNED:+--node-monitor-period=1s --node-monitor-grace-period=4s --kube-api-qps=500 --kube-api-burst=1000} &
+if [ -n "$COREDNS" ]; then
+    for node in 1 2 3; do ip route add 10.80.$node.0/24 via 10.78.0.$node; done
+    printf '. {\n kubernetes cluster.local {\n kubeconfig ../kubeconfig rack\n }\n}\n' >Corefile
+    # It exits while the API server does not answer.
+    until "$COREDNS"; do sleep 1; done &
+fi
 wait

@@ -1,5 +1,6 @@
 //! Kubernetes: three nodes with a kubelet and containerd, and a control plane on a fourth machine
-//! that never fails. There is no kube-proxy, DNS or network policy, which favours Kubernetes.
+//! that never fails. There is no kube-proxy or network policy, and in benchmarks no DNS, which
+//! favours Kubernetes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,6 +16,15 @@ use crate::run;
 const CONTROL_PLANE: usize = NODES.len();
 /// The only user's. The API server can be reached only from the rack.
 const TOKEN: &str = "benchmark";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Profile {
+    Default,
+    /// It notices a dead node within seconds.
+    Tuned,
+    /// With CoreDNS, and it measures volumes often.
+    Complete,
+}
 
 pub(crate) struct Kubernetes {
     pub(crate) rack: Rack,
@@ -36,7 +46,7 @@ fn runtime(setup: &Setup) -> Result<PathBuf> {
 }
 
 /// Writes what all machines read: keys, settings and images.
-fn prepare(rack: &Rack, built: &Path, tuned: bool) -> Result<()> {
+fn prepare(rack: &Rack, built: &Path, profile: Profile) -> Result<()> {
     rack.write("tokens.csv", format!("{TOKEN},admin,admin,system:masters\n"))?;
     let server = json!({ "server": server(), "insecure-skip-tls-verify": true });
     let kubeconfig = json!({
@@ -55,7 +65,12 @@ fn prepare(rack: &Rack, built: &Path, tuned: bool) -> Result<()> {
         "evictionHard": { "nodefs.available": "1Gi" }, "imageGCHighThresholdPercent": 100,
         "failCgroupV1": false, "failSwapOn": false, "makeIPTablesUtilChains": false, "resolvConf": "",
     });
-    if tuned {
+    if profile == Profile::Complete {
+        kubelet["clusterDNS"] = json!([address(CONTROL_PLANE)]);
+        kubelet["clusterDomain"] = "cluster.local".into();
+        kubelet["volumeStatsAggPeriod"] = "5s".into();
+    }
+    if profile == Profile::Tuned {
         kubelet["nodeStatusUpdateFrequency"] = "1s".into();
         kubelet["nodeLeaseDurationSeconds"] = 4.into();
     }
@@ -80,23 +95,29 @@ fn server() -> String {
 }
 
 pub(super) fn start(setup: &Setup, tuned: bool) -> Result<(Box<dyn Cluster>, Duration)> {
-    boot(setup, tuned).map(|(cluster, time)| (Box::new(cluster) as _, time))
+    let profile = if tuned { Profile::Tuned } else { Profile::Default };
+    boot(setup, profile).map(|(cluster, time)| (Box::new(cluster) as _, time))
 }
 
-pub(crate) fn boot(setup: &Setup, tuned: bool) -> Result<(Kubernetes, Duration)> {
+pub(crate) fn boot(setup: &Setup, profile: Profile) -> Result<(Kubernetes, Duration)> {
     let packages = ["etcd", "kubernetes-client", "kubernetes-node", "kubernetes-server"];
     let (bin, usr) = (setup.conda("kubernetes", &packages)?, runtime(setup)?);
     let (kubectl, bin, usr) = (bin.join("kubectl"), text(&bin)?, text(&usr)?);
     let path = format!("{bin}:{usr}/bin:{usr}/sbin:/usr/sbin:/usr/bin:/sbin:/bin");
     let mut rack = Rack::new(NODES.len() + 1)?;
-    prepare(&rack, &setup.built, tuned)?;
+    prepare(&rack, &setup.built, profile)?;
     let (began, cni) = (Instant::now(), format!("{usr}/lib/cni"));
     for (n, node) in NODES.into_iter().enumerate() {
         let env = [("PATH", &*path), ("NODE", node), ("ADDRESS", &address(n)), ("CNI", &cni)];
         rack.power_on(include_str!("kubelet.sh"), &env)?;
     }
-    let tuned = if tuned { "yes" } else { "" };
-    let env = [("PATH", &*path), ("ADDRESS", &address(CONTROL_PLANE)), ("TUNED", tuned)];
+    let tuned = if profile == Profile::Tuned { "yes" } else { "" };
+    let dns = match profile {
+        Profile::Complete => setup.conda("coredns", &["coredns"])?.join("coredns"),
+        _ => PathBuf::new(),
+    };
+    let own = address(CONTROL_PLANE);
+    let env = [("PATH", &*path), ("ADDRESS", &own), ("TUNED", tuned), ("COREDNS", text(&dns)?)];
     rack.power_on(include_str!("control-plane.sh"), &env)?;
     let cluster = Kubernetes { rack, kubectl, ctr: format!("{usr}/bin/ctr").into() };
     until("Kubernetes' nodes are ready", || {
