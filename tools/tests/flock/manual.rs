@@ -62,6 +62,11 @@ fn manifests_run_and_are_rolled_back() {
 }
 
 #[test]
+fn a_chart_of_redis_is_updated_and_drained() {
+    follow(&boot("guide-chart", 3), "guides/clustered-database");
+}
+
+#[test]
 fn a_recovery_is_rehearsed_on_a_spare_machine() {
     follow_beside_s3(&boot("guide-recovery", 4), "guides/recovery");
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod backups;
 pub(crate) mod debian;
+pub(crate) mod helm;
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;

@@ -25,11 +25,19 @@ eventually() {
     done
 }
 
-# No registry is reachable. `hello` stands in for web servers, and Debian's PostgreSQL for the official image.
+# No registry is reachable. `hello` stands in for web servers, and Debian's PostgreSQL and Redis for the official images.
 pack() {
     local tag=$1 root=$HOME/${1%%[:/]*} options
     case $tag in
     restic/*) options=(--env PATH=/bin) ;;
+    redis:*)
+        mkdir -p "$root/bin"
+        type -P sh cat cut grep head sha1sum sleep timeout redis-cli | xargs cp -L -t "$root/bin"
+        # The program's name decides what it does.
+        cp "$(type -P redis-check-rdb)" "$root/bin/redis-server"
+        ldd "$root"/bin/* | grep -o '/[^ ]* (' | cut -d ' ' -f 1 | sort -u | xargs cp -L --parents -t "$root"
+        options=(--env PATH=/bin)
+        ;;
     postgres:*)
         sh "$CLONE/images/examples/postgres-root.sh" "$root"
         install -d -m 1777 "$root/dump" "$root/var/run/postgresql"
@@ -163,6 +171,11 @@ before() {
         for tag in nginx:1.27 nginx:1.28; do pack "$tag"; done
         three_nodes
         ;;
+    guides/clustered-database)
+        pack redis:7
+        three_nodes
+        PATH=$PATH:$CLONE/target/helm/bin
+        ;;
     guides/recovery)
         for tag in adminer postgres:17 restic/restic:0.18.1; do pack "$tag"; done
         three_nodes
@@ -207,6 +220,9 @@ after() {
         for received in '"firing"' '"resolved"' 'GET /ping'; do eventually grep "$received" "$HOME/servers.log"; done
         serve prometheus --config.file prometheus.yml --storage.tsdb.path data --web.listen-address 127.0.0.1:9090
         eventually scrapes_three_nodes
+        ;;
+    guides/clustered-database)
+        redis info replication | grep connected_slaves:2
         ;;
     guides/postgres)
         # shellcheck disable=SC2154 # The page sets it.

@@ -2,11 +2,13 @@
 //! all the time, while it is started, scaled, updated, rolled back and drained, and loses a node
 //! and then all power. It must stay one cluster, and keep what it has acknowledged.
 //!
-//! A folder in `tools/xtask/stacks/clusters` has the manifest of the StatefulSet `db`, and a client
-//! for `driver.py`. A dev node's power cut spares the page cache, so disk syncs are not tested.
+//! A folder in `tools/xtask/stacks/clusters` has the manifest of the StatefulSet `db`, or values
+//! for the example chart, and a client for `driver.py`. A dev node's power cut spares the page
+//! cache, so disk syncs are not tested.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
@@ -15,6 +17,7 @@ use serde_json::{Value, json};
 use testkit::Flock;
 
 use super::{TIMEOUT_S, eventually};
+use crate::packages::helm;
 use crate::run;
 use crate::run::images::build::Layer;
 use crate::run::images::stand_ins::{NONE, StandIn};
@@ -41,7 +44,7 @@ const IMAGE: StandIn =
 /// The client has the first for itself, so that only the power cut of all reaches it.
 const NODES: [&str; 6] = ["n1", "n2", "n3", "n4", "n5", "n6"];
 const CLIENT: &str = "app = 'client'\nupdate.watch = '1s'\nplace.require = ['node == n1']\n\
-                      container = [{ name = 'c', image = 'clusters', command = ['sleep', 'inf'] }]\n";
+                      [[container]]\nname = 'c'\nimage = 'clusters'\ncommand = ['sleep', 'inf']\n";
 /// So many further writes show that a cluster works.
 const WRITES_MIN: usize = 10;
 
@@ -55,7 +58,7 @@ pub(super) fn run(name: &str) -> Result<bool> {
     let mut trial = Trial {
         flock: &flock,
         name,
-        manifest: read(&format!("{name}/manifest.yaml"))?,
+        manifest: manifest(&source.join(name), name)?,
         script: read(&format!("{name}/client.py"))? + &read("driver.py")?,
         replicas: 3,
         writers: Vec::new(),
@@ -77,6 +80,16 @@ pub(super) fn run(name: &str) -> Result<bool> {
     Ok(works)
 }
 
+fn manifest(dir: &Path, namespace: &str) -> Result<String> {
+    let values = dir.join("values.yaml");
+    if !values.exists() {
+        return Ok(fs::read_to_string(dir.join("manifest.yaml"))?);
+    }
+    let mut render = Command::new(helm::install()?);
+    render.args(["template", "db", "images/examples/redis-chart", "--namespace", namespace]);
+    run::output(render.arg("-f").arg(values).current_dir(run::root()))
+}
+
 struct Trial<'a> {
     flock: &'a Flock,
     /// Also its namespace.
@@ -90,12 +103,12 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     fn run(&mut self) -> Result<()> {
-        self.apply(CLIENT, "client.toml")?;
+        self.apply(&format!("{CLIENT}env.SCRIPT = {}", json!(self.script)), "client.toml")?;
         self.flock.quelea(&["cordon", NODES[0]])?;
         self.start_writer()?;
         self.step("first start", "1111", |it| it.apply(&it.manifest, "manifest.yaml"))?;
         self.replicas = 5;
-        self.manifest = self.manifest.replace("replicas: 3 # scaled", "replicas: 5");
+        self.manifest = self.manifest.replace("replicas: 3\n", "replicas: 5\n");
         self.step("scale", "1111", |it| it.apply(&it.manifest, "manifest.yaml"))?;
         let updated = self.manifest.replace("1111", "2222");
         self.step("update", "2222", |it| it.apply(&updated, "manifest.yaml"))?;
@@ -184,7 +197,8 @@ impl Trial<'_> {
 
     fn client(&self, command: &str, argument: &str) -> Command {
         let pod = format!("{}/client.0", self.name);
-        self.flock.command(&["exec", &pod, "--", "python3", "-uc", &self.script, command, argument])
+        let start = "import os; exec(os.environ['SCRIPT'])";
+        self.flock.command(&["exec", &pod, "--", "python3", "-uc", start, command, argument])
     }
 
     fn start_writer(&mut self) -> Result<()> {

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::Tier;
 use crate::bench::dashboard;
-use crate::packages::{Plan, Requirement, backups, debian};
+use crate::packages::{Plan, Requirement, backups, debian, helm};
 use crate::qemu::{self, BUSYBOX};
 use crate::{lint, release, run, serve, sudo};
 
@@ -71,6 +71,8 @@ const FULL_UNIT: &[Requirement] = &[
     ("buildah", "buildah"),
     // The routers of racks.
     ("vtysh", "frr"),
+    // The guide's clustered database.
+    ("redis-check-rdb", "redis-tools"),
 ];
 
 const SCRIPTS: &[Requirement] = &[
@@ -135,8 +137,10 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
     let lacks_restic = any(&["unit", "released", "upgrade"]) && !backups::has_restic();
     let has_guests = any(&["unit", "qemu", "budgets"]);
     let needs_python = any(&["serve"]) || is_full && any(&["unit"]);
+    let needs_helm = is_full && any(&["unit"]);
     plan.announce();
     let downloads = [
+        (needs_helm, "Helm from conda-forge"),
         (lacks_restic && !lacks_s3, "Debian 13's restic"),
         (lacks_s3, "restic and SeaweedFS from conda-forge"),
         (has_guests, "Debian 12's kernels and boot loaders"),
@@ -157,6 +161,9 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
     }
     if needs_python {
         serve::python_tools()?;
+    }
+    if needs_helm {
+        helm::install()?;
     }
     if has_guests { debian::prepare_for_guests() } else { Ok(()) }
 }

@@ -56,7 +56,7 @@ kind: StatefulSet
 metadata: { name: db }
 spec:
   serviceName: peers
-  replicas: 3 # scaled
+  replicas: 3
   selector: { matchLabels: { app: db } }
   volumeClaimTemplates:
     - metadata: { name: data }

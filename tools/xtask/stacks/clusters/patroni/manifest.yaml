@@ -21,7 +21,7 @@ kind: StatefulSet
 metadata: { name: etcd }
 spec:
   serviceName: etcd
-  replicas: 3
+  replicas: 3 # not scaled
   podManagementPolicy: Parallel
   selector: { matchLabels: { app: etcd } }
   volumeClaimTemplates:
@@ -88,7 +88,7 @@ kind: StatefulSet
 metadata: { name: db }
 spec:
   serviceName: peers
-  replicas: 3 # scaled
+  replicas: 3
   selector: { matchLabels: { app: db } }
   volumeClaimTemplates:
     - metadata: { name: data }

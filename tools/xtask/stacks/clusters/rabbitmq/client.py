@@ -44,8 +44,8 @@ def read():
 
 
 def leadership(host):
-    """Every member takes writes. A cluster has the name of its founder."""
-    return get(host, "cluster-name")["name"]
+    """Every member takes writes. A cluster gets its ID when it is founded."""
+    return get(host, "global-parameters/internal_cluster_id")["value"]
 
 
 def members(host):

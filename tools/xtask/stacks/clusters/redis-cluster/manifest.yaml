@@ -31,7 +31,7 @@ kind: StatefulSet
 metadata: { name: db }
 spec:
   serviceName: peers
-  replicas: 3 # scaled
+  replicas: 3
   podManagementPolicy: Parallel
   selector: { matchLabels: { app: db } }
   volumeClaimTemplates:

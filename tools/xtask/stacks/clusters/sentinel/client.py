@@ -1,11 +1,11 @@
 import redis
 import redis.sentinel
 
-HOSTS = [f"db-{n}.peers" for n in range(5)]
+HOSTS = [f"db-{n}.db-peers" for n in range(5)]
 
 
 def master():
-    return redis.sentinel.Sentinel([("redis", 26379)], socket_timeout=3).master_for("main")
+    return redis.sentinel.Sentinel([("db-sentinel", 26379)], socket_timeout=3).master_for("main")
 
 
 def write_to(server, name, key):

@@ -1,0 +1,2 @@
+image: clusters
+env: { SETTING: "1111" }
