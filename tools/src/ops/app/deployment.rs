@@ -7,6 +7,7 @@ use client::types::{App, AppPhase, Pod};
 use client::{PersistentClient, only, routes};
 pub use planner::{is_same_version, original, restored};
 use records::{Key, Submission};
+use sched::spec::Kind;
 
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
@@ -126,13 +127,26 @@ pub async fn newest(context: &Context, namespace: &str, app: &str) -> Result<Opt
     Ok(body.map(|body| Submission::from_body(&body)).transpose()?)
 }
 
-/// Whether all replicas of this submission are ready and have passed `watch`, which makes
-/// it the rollback target.
+/// Whether all replicas of this submission have passed `watch`, which makes it the rollback target.
 pub fn serves(app: &App, submission: &Submission) -> bool {
-    is_ready(app, submission) && !app.on_trial
+    let is_sound = app.fault.is_empty() && !app.stopped && app.generation == submission.generation;
+    // An update that has passed stays passed, whatever happens to its replicas later.
+    let has_passed = || is_sound && !app.undone && is_watched(submission);
+    !app.on_trial && (is_ready(app, submission) || has_passed())
 }
 
-/// The same, also during `watch`.
+/// Whether the flock puts a submission on trial, because it replaces the pods of a service.
+fn is_watched(submission: &Submission) -> bool {
+    let pods = |it: &Submission| {
+        let spec = it.spec().ok().filter(|spec| spec.kind == Kind::Service && !spec.runs_once())?;
+        Some((spec.template(), it.restarted_ms))
+    };
+    let Ok(Some(old)) = submission.fallback() else { return false };
+    let both = pods(submission).zip(pods(&old));
+    both.is_some_and(|(new, before)| new != before || submission.digests() != old.digests())
+}
+
+/// Whether all its replicas are ready now, also during `watch`.
 pub fn is_ready(app: &App, submission: &Submission) -> bool {
     let whole = app.ready >= app.desired && app.desired > 0;
     whole && app.fault.is_empty() && !app.stopped && app.generation == submission.generation
@@ -174,6 +188,31 @@ mod tests {
                 .stopped_for_restore
         );
         assert_eq!(in_effect(stopped("served"), false).document, "bad");
+    }
+
+    #[test]
+    fn an_update_that_has_passed_stays_the_rollback_target_while_a_replica_is_unready() {
+        let version = |keys: &str, image: &str| {
+            let document =
+                format!("app = 'a'\n{keys}\ncontainer = [{{ name = 'c', image = '{image}' }}]");
+            Submission { document, ..Submission::default() }
+        };
+        let update = |keys, image| version(keys, image).or_else(Some(version("", "v1")));
+        let sick = App { ready: 2, desired: 3, ..App::default() };
+        assert!(serves(&sick, &update("", "v2")));
+        for status in [
+            App { on_trial: true, ..sick.clone() },
+            App { undone: true, ..sick.clone() },
+            App { stopped: true, ..sick.clone() },
+        ] {
+            assert!(!serves(&status, &update("", "v2")));
+        }
+        // No node has watched these.
+        for other in
+            [version("", "v2"), update("replicas = 3", "v1"), update("kind = 'daemon'", "v2")]
+        {
+            assert!(!serves(&sick, &other), "{}", other.document);
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::changes::{Change, changes, exact_changes, summary};
 use super::conflict::differs_only_in_whitespace;
 use super::deleters;
-use super::deployment::{current, is_ready, is_same_version, rolled_back};
+use super::deployment::{current, is_ready, is_same_version, rolled_back, serves};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::failure::missing;
 
@@ -173,7 +173,7 @@ fn ended(version: &Submission, app: &App) -> String {
 pub fn replaced(version: &Submission, app: &App) -> String {
     match ended(version, app).as_str() {
         word @ ("undone" | "paused" | "stopped" | "completed" | "failed" | "scheduled") => word,
-        _ if is_ready(app, version) => "served",
+        _ if is_ready(app, version) || serves(app, version) => "served",
         _ => "unserved",
     }
     .to_owned()
