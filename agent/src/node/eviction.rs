@@ -157,8 +157,12 @@ fn walk_job(store: &Store, pods: &LocalPods, cluster: &Cluster) -> Job {
     let mut all: Vec<Candidate> = Vec::new();
     // The index of the pod, a directory, and the size that the spec gives it.
     let mut dirs: Vec<(usize, PathBuf, Option<u64>)> = Vec::new();
+    // For each pod: its cgroup, one of its layers, and its scratch volumes.
+    let mut holders: Vec<(Option<PathBuf>, PathBuf, Vec<PathBuf>)> = Vec::new();
     for layer in pods.layers(store, cluster) {
         if all.last().is_none_or(|pod| pod.claim != layer.claim) {
+            let scratch = layer.scratch.iter().map(|it| it.dir.clone()).collect();
+            holders.push((pods.host.pod_cgroup(&layer.claim), layer.dir.clone(), scratch));
             all.push(candidate(layer.claim, pods, cluster));
         }
         dirs.push((all.len() - 1, layer.dir, layer.asked));
@@ -169,6 +173,14 @@ fn walk_job(store: &Store, pods: &LocalPods, cluster: &Cluster) -> Job {
             let bytes = disk::ephemeral_bytes(&dir);
             all[at].used_bytes += bytes;
             all[at].excess_bytes += bytes.saturating_sub(asked.unwrap_or(0));
+        }
+        for (pod, (cgroup, layer, scratch)) in all.iter_mut().zip(holders) {
+            let is_on_disk = disk::file_system(&layer).is_ok_and(|room| !room.in_memory);
+            if let Some(cgroup) = cgroup.filter(|_| is_on_disk) {
+                let bytes = disk::unlinked_bytes(&cgroup, &scratch);
+                pod.used_bytes += bytes;
+                pod.excess_bytes += bytes;
+            }
         }
         Some(JobResult::FilesMeasured(all))
     }))

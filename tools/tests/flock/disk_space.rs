@@ -143,6 +143,35 @@ fn a_full_disk_evicts_the_lowest_priority_that_frees_enough() {
 }
 
 #[test]
+fn deleted_files_that_are_still_open_count_for_eviction() {
+    let flock = Flock::up("evict-open", 1);
+    let disk = SmallDisk::new(&flock, "n1", 256);
+    eventually("it answers again", || flock.say(&["status"]).code == 0);
+    flock.import_tools();
+    for (app, priority, path, then) in
+        [("layer", 0, "/f", "rm /f"), ("scratch", 0, "/s/f", "rm /s/f"), ("db", 1, "/f", ":")]
+    {
+        let mib = if app == "db" { 52 } else { 20 };
+        let script =
+            format!("exec 3>{path}; {then}; printf %{}s >&3; echo full; sleep 1d", mib * MIB);
+        let spec = format!(
+            "app = '{app}'\nplace.priority = {priority}\nupdate.watch = '1s'\n\
+             volume = [{{ name = 's', kind = 'scratch' }}]\n[[container]]\nname = 'c'\n\
+             image = 'tools'\ncommand = ['sh', '-ec', '{script}']\n\
+             mounts = [{{ volume = 's', path = '/s' }}]"
+        );
+        flock.ok(&["run", &flock.file("app.toml", &spec)]);
+        eventually("it has written", || flock.ok(&["logs", app]).contains("full"));
+    }
+    disk.leave(MIB);
+    let evicted = || flock.ok(&["events", "--reason", "PodEvicted"]);
+    eventually("both are evicted", || {
+        ["layer.0", "scratch.0"].map(|it| evicted().contains(it)) == [true; 2]
+    });
+    assert!(!evicted().contains("db.0"));
+}
+
+#[test]
 fn images_and_layers_stop_before_the_reserve() {
     let (flock, disk) = nearly("room");
     disk.leave(MIB / 2);

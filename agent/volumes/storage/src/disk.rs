@@ -6,7 +6,7 @@
 //! running is reported in `ps` and `why`. While a disk is short of inodes, a layer that has more
 //! than a quarter of them is over its limit too.
 //!
-//! Not counted: files that are deleted and still open.
+//! Files that are deleted and still open count only for eviction.
 
 use std::fmt;
 use std::io;
@@ -22,8 +22,10 @@ use rustix::io::{Errno, Result};
 use sched::spec::units::show_size;
 
 pub mod open;
+mod unlinked;
 mod volume;
 
+pub use unlinked::unlinked_bytes;
 pub use volume::{Scratch, Volume, VolumeUsage};
 
 /// The default limit of a container's layer, unless the disk is small.
