@@ -22,6 +22,8 @@ use space::SpaceCheck;
 
 /// Longest text of one line in a file; longer lines are cut into parts.
 pub const LINE_BYTES_MAX: usize = 16 << 10;
+/// A part of a longer line ends between two characters, so it has at least this length.
+pub const PART_BYTES_MIN: usize = LINE_BYTES_MAX - 3;
 /// The length of the last line that is shown for a failed container.
 pub const LAST_LINE_BYTES_MAX: usize = 160;
 
@@ -95,14 +97,16 @@ fn timestamp(wall_ns: u64, out: &mut Vec<u8>) {
 #[derive(Debug, Default)]
 struct Lines {
     open: [Vec<u8>; 2],
+    /// The stream's last line in the file promises a further part.
+    is_continued: [bool; 2],
 }
 
 impl Lines {
     /// Appends finished lines to `out`.
     fn feed(&mut self, stream: Stream, mut bytes: &[u8], wall_ns: u64, out: &mut Vec<u8>) {
-        let open = match stream {
-            Stream::Stdout => &mut self.open[0],
-            Stream::Stderr => &mut self.open[1],
+        let (open, is_continued) = match stream {
+            Stream::Stdout => (&mut self.open[0], &mut self.is_continued[0]),
+            Stream::Stderr => (&mut self.open[1], &mut self.is_continued[1]),
         };
         while !bytes.is_empty() {
             let room = LINE_BYTES_MAX - open.len();
@@ -112,12 +116,17 @@ impl Lines {
                 None => (window, window.len(), false),
             };
             let rest = bytes.get(skip..).unwrap_or_default();
-            if full || open.len() + text.len() == LINE_BYTES_MAX {
-                line(stream, full, wall_ns, &[open, text], out);
+            if full {
+                line(stream, true, wall_ns, &[open, text], out);
                 // An idle container keeps no buffer.
-                *open = Vec::new();
+                (*open, *is_continued) = (Vec::new(), false);
             } else {
                 open.extend_from_slice(text);
+            }
+            if open.len() == LINE_BYTES_MAX {
+                let next = open.split_off(whole_characters(open));
+                line(stream, false, wall_ns, &[open], out);
+                (*open, *is_continued) = (next, true);
             }
             bytes = rest;
         }
@@ -125,13 +134,26 @@ impl Lines {
 
     /// Flushes the unfinished lines when the program has exited.
     fn end(&mut self, wall_ns: u64, out: &mut Vec<u8>) {
-        for (stream, open) in [Stream::Stdout, Stream::Stderr].into_iter().zip(&mut self.open) {
+        let Self { open, is_continued } = std::mem::take(self);
+        let streams = [Stream::Stdout, Stream::Stderr].into_iter().zip(open).zip(is_continued);
+        for ((stream, open), was_continued) in streams {
             if !open.is_empty() {
-                line(stream, false, wall_ns, &[open], out);
-                *open = Vec::new();
+                line(stream, false, wall_ns, &[&open], out);
+            }
+            // A short part says that none follows.
+            if open.len() >= PART_BYTES_MIN || open.is_empty() && was_continued {
+                line(stream, false, wall_ns, &[], out);
             }
         }
     }
+}
+
+/// The length of `text` without an unfinished UTF-8 sequence at its end.
+fn whole_characters(text: &[u8]) -> usize {
+    let mut tail = text.iter().rev().zip(1..=3);
+    let first = tail.find(|(byte, _)| byte.leading_ones() != 1);
+    let unfinished = first.filter(|(byte, count)| byte.leading_ones() as usize > *count);
+    text.len() - unfinished.map_or(0, |(_, count)| count)
 }
 
 fn line(stream: Stream, full: bool, wall_ns: u64, text: &[&[u8]], out: &mut Vec<u8>) {

@@ -58,6 +58,23 @@ fn pieces_become_lines_and_streams_do_not_mix() {
 }
 
 #[test]
+fn parts_end_between_characters_and_the_last_one_is_short() {
+    let parts = |text: &str| {
+        let (mut lines, mut out) = (Lines::default(), Vec::new());
+        lines.feed(Stream::Stdout, text.as_bytes(), 0, &mut out);
+        lines.end(0, &mut out);
+        let texts = out.split(|b| *b == b'\n').filter_map(parse);
+        let texts = Vec::from_iter(texts.map(|l| str::from_utf8(l.text).expect("UTF-8")));
+        assert_eq!(texts.concat(), text);
+        Vec::from_iter(texts.iter().map(|text| text.len()))
+    };
+    assert_eq!(parts(&"€".repeat(6000)), [16_383, 1617]);
+    assert_eq!(parts(&format!("x{}", "🦀".repeat(4096))), [16_381, 4]);
+    assert_eq!(parts(&"é".repeat(8192)), [16_384, 0]);
+    assert_eq!(parts(&"x".repeat(16_382)), [16_382, 0]);
+}
+
+#[test]
 fn long_lines_are_cut_at_the_same_place_however_they_arrive() {
     let line = vec![b'z'; LINE_BYTES_MAX * 2 + 10];
     for chunk in [1000, LINE_BYTES_MAX, LINE_BYTES_MAX + 1, line.len()] {

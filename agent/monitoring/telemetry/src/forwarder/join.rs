@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use containers::log::{self, LINE_BYTES_MAX, Line, Stream};
+use containers::log::{self, Line, PART_BYTES_MIN, Stream};
 
 /// What a sink gets for one line of output.
 pub(crate) struct Message<'a> {
@@ -15,7 +15,7 @@ pub(crate) struct Message<'a> {
 
 /// A shorter partial line was cut off by its program's exit, and has no further part.
 fn is_continued(line: &Line<'_>) -> bool {
-    line.partial && line.text.len() == LINE_BYTES_MAX
+    line.partial && line.text.len() >= PART_BYTES_MIN
 }
 
 /// The length of the longest prefix of `lines` that ends within no long line of either stream.
@@ -58,7 +58,7 @@ pub(super) fn messages<'a>(lines: &[Line<'a>], bytes_max: usize) -> Vec<Message<
 mod tests {
     use super::*;
 
-    const PART: usize = LINE_BYTES_MAX;
+    const PART: usize = log::LINE_BYTES_MAX;
 
     fn file(lines: &[(&str, usize)]) -> Vec<u8> {
         let line = |(head, bytes): &(&str, usize)| format!("t {head} {}\n", "x".repeat(*bytes));
