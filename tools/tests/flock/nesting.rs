@@ -129,3 +129,13 @@ fn a_sidecars_mount_reaches_the_app_only_in_a_volume_that_propagates() {
         }
     }
 }
+
+/// systemd does that at its start.
+#[test]
+fn a_program_may_close_its_terminal_and_open_the_console_later() {
+    let flock = flock("console");
+    let script = "exec <&- >&- 2>&-; sleep 1; echo reopened >/dev/console; sleep 1d";
+    let keys = format!("command = ['sh', '-c', '{script}']\nstdin = 'terminal'\ninit = false");
+    flock.ok(&["run", &flock.file("os.toml", &spec("os", "kind = 'scratch'", &[&keys]))]);
+    eventually("the log has it", || flock.ok(&["logs", "os.0"]).contains("reopened"));
+}

@@ -121,9 +121,12 @@ pub(crate) struct Plan<'a> {
     program: String,
     /// The features that the machine lacks.
     pub(crate) conditions: Vec<Condition>,
-    /// Our end of the program's terminal, if it has one.
-    pub(crate) master: Option<OwnedFd>,
+    /// The program's terminal, if it has one.
+    pub(crate) master: Option<TerminalEnds>,
 }
+
+/// Our end of a terminal, and a copy of the program's.
+type TerminalEnds = (OwnedFd, OwnedFd);
 
 /// Standard input, output and error of a program; `None` is the container's own `/dev/null`, so
 /// that no device of the host is handed in.
@@ -433,13 +436,13 @@ fn host_proc() -> Result<OwnedFd, Failure> {
 
 /// A terminal in the container's own `/dev/pts`: our end, and the program's three descriptors of
 /// the other.
-fn new_terminal(attach: &[Attach]) -> Result<(Option<OwnedFd>, Stdio), Failure> {
+fn new_terminal(attach: &[Attach]) -> Result<(Option<TerminalEnds>, Stdio), Failure> {
     let fail = |e| Failure::new(Step::Stdio, e, "cannot create a terminal");
     let pts =
         attach.iter().find(|a| a.target.as_c_str() == PTS).ok_or_else(|| fail(Errno::NODEV))?;
     let (ours, theirs) = sys::terminal(pts.tree.as_fd()).map_err(fail)?;
     let again = || theirs.try_clone().map_err(|_| fail(Errno::MFILE));
-    Ok((Some(ours), [Some(again()?), Some(again()?), Some(again()?)]))
+    Ok((Some((ours, again()?)), [Some(again()?), Some(again()?), Some(again()?)]))
 }
 
 struct Run<'a, 'f> {

@@ -1,9 +1,10 @@
 //! What systemd needs as a container's PID 1 (<https://systemd.io/CONTAINER_INTERFACE>).
 
+use std::os::fd::AsRawFd as _;
+
 use rustix::fs::{Mode, OFlags};
 
 use super::mounts::{RESOLVE, openat2};
-use crate::beneath;
 use crate::pod::{ContainerSpec, Root, Tmpfs};
 
 /// SIGRTMIN+3, which halts the system. SIGTERM would only make systemd execute itself again.
@@ -19,7 +20,7 @@ pub(crate) fn is_program(spec: &ContainerSpec) -> bool {
         let Root::Mounted { path, .. } = &spec.root else { return None };
         let (root, flags) = (std::fs::File::open(path).ok()?, OFlags::PATH | OFlags::CLOEXEC);
         let file = openat2(root, "sbin/init", flags, Mode::empty(), RESOLVE).ok()?;
-        std::fs::read_link(beneath::path_of(&file)).ok()
+        std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
     };
     match program.rsplit('/').next() {
         Some("systemd") => true,
@@ -44,5 +45,28 @@ pub(crate) fn complete(spec: &mut ContainerSpec) {
     }
     if spec.env.iter().all(|(name, _)| name != "container") {
         spec.env.push(("container".into(), "quelea".into()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn init_is_systemd_if_its_link_within_the_image_leads_there() {
+        let root = scratch::temp_dir("init-link");
+        fs::create_dir_all(root.join("usr/sbin")).expect("mkdir");
+        symlink("usr/sbin", root.join("sbin")).expect("link");
+        let spec = ContainerSpec::new("c", &root, ["/sbin/init"]);
+        for (program, is_systemd) in [("systemd", true), ("runit", false)] {
+            fs::write(root.join("usr").join(program), "").expect("write");
+            symlink(format!("/usr/{program}"), root.join("sbin/init")).expect("link");
+            assert_eq!(is_program(&spec), is_systemd, "{program}");
+            fs::remove_file(root.join("sbin/init")).expect("remove");
+        }
+        fs::remove_dir_all(root).expect("clean up");
     }
 }

@@ -30,6 +30,8 @@ pub(super) struct Process {
     pub(super) in_userns: bool,
     /// Its devpts, for terminals.
     pub(super) pts: Option<OwnedFd>,
+    /// Keeps its terminal from ending while the program has it closed, as systemd does.
+    _console: Option<OwnedFd>,
 }
 
 /// In the log of a program that is started once more.
@@ -159,7 +161,8 @@ impl Shell {
         }
         let fresh = std::mem::take(&mut plan.conditions);
         let in_userns = plan.in_userns();
-        c.output = match plan.master.take() {
+        let (terminal, console) = plan.master.take().unzip();
+        c.output = match terminal {
             Some(terminal) => {
                 rustix::io::ioctl_fionbio(&terminal, true).map_err(log_failed)?;
                 [Some(terminal), None]
@@ -175,6 +178,7 @@ impl Shell {
             failure: None,
             in_userns,
             pts,
+            _console: console,
         });
         for condition in fresh {
             if !self.conditions.contains(&condition) {
