@@ -54,13 +54,16 @@ impl Turn<'_> {
         let unproven = trial && !coordination.proven(&spec);
         let waits = unproven && tried >= first(&spec);
         let is_ordered = spec.ordered != Order::Never;
+        // Scaling down comes first, or two members would be away at once.
+        let is_shrinking =
+            super::order::stops_later(self.view, key, app, wanted.end.saturating_sub(1));
         let mut range = slots.range(wanted);
         // With an order, the highest slot that has to be updated and is not yet under way.
         let mut next = None;
         while let Some((number, slot)) = if is_ordered { range.next_back() } else { range.next() } {
             let [old] = slot.live.as_slice() else { continue };
             let is_outdated = is_ordered && !old.current && old.ready && !old.draining;
-            if is_outdated && *next.get_or_insert(number) != number {
+            if is_outdated && (is_shrinking || *next.get_or_insert(number) != number) {
                 continue;
             }
             let stays = coordination.kept.contains_key(&old.id);

@@ -4,7 +4,7 @@ use crate::api::Event;
 use crate::app::{App, CoordinatorState, Revision};
 use crate::reason::{FaultCause, UpdateFault};
 use crate::record::ClaimState;
-use crate::spec::{OnFailure, Spec};
+use crate::spec::{OnFailure, Order, Spec};
 use crate::turn::Turn;
 use crate::view::AppKey;
 
@@ -72,6 +72,7 @@ impl Turn<'_> {
         let probes = newest.spec.containers.iter().filter_map(|it| it.ready.as_ref());
         let grace_ms = probes.map(|probe| probe.start_grace_ms).max().unwrap_or(0);
         let within_us = (newest.spec.update.ready_within_ms + grace_ms) * 1000;
+        let may_exit = newest.spec.ends() || newest.spec.ordered != Order::Never;
         for claim in self.view.claims_of(key) {
             let r = &claim.record;
             let proven = coordination.slots.get(&r.slot).is_some_and(|history| history.proven);
@@ -83,8 +84,8 @@ impl Turn<'_> {
             let cause = match r.state {
                 _ if r.awaits_address => continue,
                 ClaimState::Stopping | ClaimState::Completed => continue,
-                // It may have completed; if not, it will exit again.
-                ClaimState::Exited if newest.spec.ends() && r.restarts < RESTARTS_MIN => continue,
+                // It may have completed, or have waited for its peers; if not, it will exit again.
+                ClaimState::Exited if may_exit && r.restarts < RESTARTS_MIN => continue,
                 ClaimState::Failed if coordination.failures >= FAILED_MIN => {
                     FaultCause::CannotStart
                 }

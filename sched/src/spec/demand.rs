@@ -286,8 +286,8 @@ impl fmt::Display for Demand {
                  than 32 mounts, secrets, configs and host names",
             ),
             Self::Pods(LIFECYCLE_LEVEL..) => f.write_str(
-                "a Quelea version that supports `post_start`, `pre_stop`, `propagate` and the \
-                 host access `userns`",
+                "a Quelea version that supports `post_start`, `pre_stop`, `propagate`, \
+                 `service.replica` and the host access `userns`",
             ),
             Self::Pods(4) => f.write_str("a Quelea version that supports the host access `api`"),
             Self::Pods(3) => {
@@ -364,7 +364,10 @@ impl Spec {
         if self.has_long_lists() {
             list.push(Demand::Pods(LONG_LISTS_LEVEL));
         }
-        if self.has_host_access(host_access::USERNS) || self.volumes.iter().any(|it| it.propagate) {
+        if self.has_host_access(host_access::USERNS)
+            || self.volumes.iter().any(|it| it.propagate)
+            || self.serve.replica.is_some()
+        {
             list.push(Demand::Pods(LIFECYCLE_LEVEL));
         }
         for word in self.host_access.iter().cloned() {

@@ -122,6 +122,9 @@ pub struct Serve {
     /// Replicas count as backends whether or not they are ready.
     #[serde(default)]
     pub unready: bool,
+    /// Only the replica with this number is a backend.
+    #[serde(default)]
+    pub replica: Option<u32>,
 }
 
 impl Serve {

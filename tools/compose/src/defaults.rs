@@ -22,13 +22,13 @@ const COMMON: &[Difference] = &[
         |_| true,
         "failed containers are restarted with their files, but `stop`, `restart` and updates keep only volumes",
     ),
+];
+const COMPOSE: &[Difference] = &[
     (
         "mounted files",
         |spec| spec.containers.iter().any(|it| it.secrets.len() + it.configs.len() > 0),
         "secrets, configs and read-only files have the mode 0444 by default",
     ),
-];
-const COMPOSE: &[Difference] = &[
     ("names", |_| true, "each name of a service resolves in the whole project"),
     (
         "volumes",
@@ -44,6 +44,16 @@ const KUBERNETES: &[Difference] = &[
         "secrets",
         |spec| spec.containers.iter().flat_map(|it| &it.secrets).any(|it| it.env.is_some()),
         "one in a variable is also a file in /run/secrets",
+    ),
+    (
+        "mounted files",
+        |spec| spec.containers.iter().any(|it| !it.configs.is_empty()),
+        "their directory is read-only, but has the mode 1777",
+    ),
+    (
+        "SRV records",
+        |spec| spec.serve.headless,
+        "they have the names of the containers' ports, not those of the Service's",
     ),
     (
         "disk limits",

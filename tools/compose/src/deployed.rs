@@ -84,6 +84,13 @@ impl<'a> Container<'a> {
         files.filter_map(|file| file.path.as_ref()).any(|path| Path::new(path).starts_with(target))
     }
 
+    /// The paths of its secrets and configs that have this mode.
+    pub(crate) fn files_with_mode(&self, mode: u32) -> impl Iterator<Item = &'a str> {
+        let files =
+            self.deployed.into_iter().flat_map(|(_, it)| it.secrets.iter().chain(&it.configs));
+        files.filter(move |file| file.mode == mode).filter_map(|file| file.path.as_deref())
+    }
+
     /// Whether it has such a file that it may write.
     pub(crate) fn writes_files(&self, target: &str) -> bool {
         let files = self.deployed.iter().flat_map(|(_, it)| it.secrets.iter().chain(&it.configs));

@@ -2,6 +2,7 @@
 //! of them.
 
 mod claims;
+mod corpus;
 mod disruption;
 mod edits;
 mod fields;

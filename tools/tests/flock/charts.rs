@@ -59,3 +59,42 @@ fn load_balancers_have_port_80_beside_the_ingress_and_passwords_stay() {
     flock.line("ingress set --address 10.77.0.61 --pool 10.77.0.60");
     serves(61, "hello");
 }
+
+#[test]
+fn a_service_selects_one_pod_of_a_stateful_set() {
+    let flock = Flock::up("one-pod", 1);
+    let manifest = |service: &str, label: &str| {
+        format!(
+            "{{ apiVersion: v1, kind: Service, metadata: {{ name: {service} }},\n  \
+             spec: {{ selector: {{ a: b, {label} }}, ports: [{{ port: 80, targetPort: 8080 }}] }} }}\n---\n"
+        )
+    };
+    let text = manifest("db", "statefulset.kubernetes.io/pod-name: db-0")
+        + &manifest("second", "apps.kubernetes.io/pod-index: '1'")
+        + "{ apiVersion: apps/v1, kind: StatefulSet, metadata: { name: db }, spec: { replicas: 3,\n  \
+           template: { metadata: { labels: { a: b } },\n  \
+           spec: { containers: [{ name: c, image: hello }] } } } }";
+    flock.ok(&["run", &flock.file("db.yaml", &text)]);
+    let get = |url: &str| flock.say(&["exec", "db.2", "--", "/hello", "get", url]).out;
+    for (host, pod) in [("db", "db.0"), ("second", "db.1"), ("db-2.db:8080", "db.2")] {
+        let url = format!("http://{host}/");
+        eventually(host, || get(&url).contains(pod));
+        assert!((0..8).all(|_| get(&url).contains(pod)), "{host}");
+    }
+}
+
+#[test]
+fn a_pod_that_is_still_stopping_is_the_previous_one_of_logs() {
+    let flock = Flock::up("stopping-logs", 1);
+    flock.import_tools();
+    for version in ["first", "second"] {
+        let spec = format!(
+            "app = 'work'\nupdate.watch = '1s'\n[[container]]\nname = 'c'\nimage = 'tools'\n\
+             command = ['sh', '-c', 'trap \"\" TERM; echo {version}; sleep 1d']\nstop.grace = '60s'"
+        );
+        flock.ok(&["run", &flock.file("work.toml", &spec)]);
+    }
+    eventually("the old pod is stopping", || flock.line("ps work").contains("stopping"));
+    let logs = ["logs work.0", "logs work.0 --previous"].map(|line| flock.line(line));
+    assert_eq!(logs, ["second\n", "first\n"]);
+}

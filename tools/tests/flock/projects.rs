@@ -248,7 +248,8 @@ fn the_names_of_a_compose_file_work_in_its_directory() {
     std::fs::create_dir(&dir).unwrap();
     let text = format!(
         "services:\n  my_db: {{ image: tools, command: /bin/hello, volumes: ['db_data:/data'], \
-         secrets: [db_key], {QUICK} }}\n  web: {{ image: tools, command: /bin/hello, {QUICK} }}\n\
+         secrets: [db_key], {QUICK} }}\n  web: {{ image: tools, command: /bin/hello, {QUICK} }}\n  \
+         app.test: {{ image: tools, command: /bin/hello, {QUICK} }}\n\
          volumes: {{ db_data: }}\nsecrets: {{ db_key: {{ file: key }} }}\n"
     );
     flock.file("My_Notes/compose.yaml", &text);
@@ -284,6 +285,9 @@ fn the_names_of_a_compose_file_work_in_its_directory() {
         check(line, 0, words);
     }
     check("logs my_dbb", 1, "my-notes has no app my-dbb, only my-db, web");
+    check("run compose.yaml app.test", 0, "my-notes/app-test");
+    check("why app.test", 0, "my-notes/app-test");
+    check("exec app.test.0 /bin/cat /etc/hostname", 0, "");
     // A directory never chooses what is deleted.
     check("volume rm db_data", 1, "this directory's is my-notes/db_data");
     check("rm web", 1, "this directory's is my-notes/web");

@@ -235,7 +235,7 @@ fn the_serving_pod_is_measured_beside_its_stuck_successor() {
     };
     flock.ok(&["run", &spec(8080, 1.0)]);
     flock.ok(&["run", "--detach", &spec(9090, 1.0)]);
-    eventually("the successor runs", || flock.ok(&["ps"]).contains("Connection refused"));
+    eventually("the successor runs", || flock.ok(&["ps"]).contains("connection refused"));
     flock.ok(&["run", "--detach", &spec(9090, 0.5)]);
     eventually("the old version has scaled up", || ready_on(&flock, "web").len() == 2);
 }

@@ -81,13 +81,15 @@ pub(super) struct BackendOptions {
     near: bool,
     unready: bool,
     drains: bool,
+    replica: Option<u32>,
 }
 
 impl BackendOptions {
     fn new(key: &AppKey, service: Option<&sched::Spec>, cluster: &Cluster) -> Self {
         let (near, unready) =
             service.map(|it| (it.serve.near, it.serve.unready)).unwrap_or_default();
-        Self { near, unready, drains: cluster.drained_spec(&key.0, &key.1).is_some() }
+        let replica = service.and_then(|it| it.serve.replica);
+        Self { near, unready, drains: cluster.drained_spec(&key.0, &key.1).is_some(), replica }
     }
 
     /// For an app's own service.
@@ -103,8 +105,12 @@ impl BackendOptions {
         cluster: &Cluster,
         network: &Network,
     ) -> Backend {
-        let Self { near, unready, drains } = self;
+        let Self { near, unready, drains, replica } = self;
         let AddressOwner { ref record, suspect, is_unreachable } = *owner;
+        if replica.is_some_and(|only| only != record.slot) {
+            let conditions = Default::default();
+            return Backend { slot: record.slot, conditions, ..Backend::new(ip, false) };
+        }
         let rack = |node: &str| cluster.nodes.get(node)?.labels.get("rack");
         let distance = match record.node.as_str() {
             node if !near || node == cluster.name() => 0,

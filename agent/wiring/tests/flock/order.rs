@@ -47,6 +47,17 @@ fn replicas_start_upwards_and_are_updated_and_stopped_downwards() {
 }
 
 #[test]
+fn an_update_waits_for_scaling_down() {
+    let mut f = Flock::new(3, 3);
+    f.stop_us = 2 * S;
+    f.submit(&ordered("always", 5, "v1"), false);
+    f.run(6 * S);
+    f.update(&ordered("always", 3, "v2"));
+    f.run(40 * S);
+    assert_eq!(in_turn(&f.stops, 2 * S), "43210");
+}
+
+#[test]
 fn only_updates_are_ordered_if_the_spec_says_so() {
     let mut f = Flock::new(3, 3);
     f.never_ready.push("stuck".into());

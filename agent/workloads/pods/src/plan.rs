@@ -473,6 +473,11 @@ impl Plan {
             (None, None) => return Err(ContainerError::NoProgram),
         };
         container::fill(&mut container, from, image, &self.grants, &self.disk)?;
+        // The members of a cluster pace each other by it, as by `initialDelaySeconds`.
+        let is_ordered = self.claim.spec.ordered != spec::Order::Never;
+        if let Some(ready) = container.ready.as_mut().filter(|_| is_ordered) {
+            ready.delay_ms = ready.start_grace_ms;
+        }
         container.oom_score_adj = container::oom_score_adj(from, self.claim.spec.place.priority);
         container.env = self.env(from, image, lookup)?;
         container.groups.extend(self.claim.spec.fs_group.map(|group| group.to_string()));

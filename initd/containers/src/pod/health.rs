@@ -12,6 +12,9 @@ pub struct Probe {
     pub timeout_ms: u32,
     /// Time after the start in which failures do not count.
     pub start_grace_ms: u32,
+    /// Time before the first check.
+    #[serde(default)]
+    pub delay_ms: u32,
     /// The number of consecutive failures that make it fail.
     pub failures: u32,
     /// The number of consecutive successes that make it pass.
@@ -27,6 +30,7 @@ impl Probe {
             every_ms: 1000,
             timeout_ms: 1000,
             start_grace_ms: 0,
+            delay_ms: 0,
             failures: 3,
             successes: 1,
         }

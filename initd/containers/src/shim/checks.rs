@@ -324,7 +324,7 @@ impl Shell {
 fn not_started(Failure { step, errno, text }: &Failure) -> Fault {
     let reason = match step {
         Step::Exec if ExecFault::of(*step, *errno, text) == Some(ExecFault::NotFound) => {
-            format!("{text}; use a command that the image has, or an `http` or `tcp` probe")
+            format!("{text}; use a command that the image has, or `http` instead")
         }
         Step::Exec | Step::User | Step::Workdir => text.clone(),
         _ => format!("{text}: {}", std::io::Error::from_raw_os_error(*errno)),

@@ -279,6 +279,11 @@ pub const SERVICE: Section = Section {
              members of a cluster find each other. Default: false.",
             "unready = true",
         ),
+        key(
+            "replica",
+            "Only the replica with this number gets connections. Default: all.",
+            "replica = 0",
+        ),
     ],
     later: &["host", "tls"],
 };

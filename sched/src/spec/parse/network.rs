@@ -149,6 +149,7 @@ pub(super) fn serve(cx: &mut Cx<'_>, top: &Table<'_, '_>, kind: Kind) -> (Serve,
         ports: names::ports(cx, &table),
         headless: table.boolean(cx, "headless").unwrap_or_default(),
         unready: table.boolean(cx, "unready").unwrap_or_default(),
+        replica: table.number(cx, "replica", 0, u32::MAX),
         ..Serve::default()
     };
     let (apps, external) = (table.strings(cx, "apps"), table.strings(cx, "external"));

@@ -50,9 +50,13 @@ impl Selector {
 
     /// From a plain map, as a Service has.
     pub(super) fn of_labels(labels: Option<&Node>) -> Self {
+        Self::of_texts(texts(labels))
+    }
+
+    pub(super) fn of_texts(labels: Labels) -> Self {
         let equal =
             |(key, value)| Requirement { key, operator: Operator::In, values: [value].into() };
-        Self(texts(labels).into_iter().map(equal).collect())
+        Self(labels.into_iter().map(equal).collect())
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -1,5 +1,7 @@
 //! A container's `volumeMounts`.
 
+use compact::BTreeSet;
+
 use super::container::Pod;
 use super::environment::expanded;
 use super::pod::{Source, Volume};
@@ -13,6 +15,9 @@ use crate::write::{Container, Document, Table};
 use crate::yaml::Node;
 use crate::{app, deployed};
 
+/// Of the files of ConfigMaps and Secrets.
+const DEFAULT_MODE: u32 = 0o644;
+
 pub(super) fn mounts(
     cx: &mut Cx<'_>,
     pod: &Pod<'_>,
@@ -24,6 +29,9 @@ pub(super) fn mounts(
         (pod.object, node.text_at("name").unwrap_or_default());
     let deployed = deployed::Container::of_workload(cx.request, namespace, name, &own);
     let mut hidden = Vec::new();
+    // Release 0.5 gave files the mode 0444. Another would replace the pods.
+    let is_same = container.table.text("image").is_some_and(|image| deployed.runs(image));
+    let unwritable = BTreeSet::from_iter(deployed.files_with_mode(0o444).filter(|_| is_same));
     for mount in node.items_at("volumeMounts") {
         let read_only = is_true(mount, "readOnly");
         let text = |key: &str| mount.text_at(key).unwrap_or_default();
@@ -66,8 +74,10 @@ pub(super) fn mounts(
                     };
                     let target =
                         if subpath.is_none() { format!("{path}/{below}") } else { path.clone() };
+                    let mode = mode.unwrap_or(DEFAULT_MODE);
+                    let is_kept = mode == DEFAULT_MODE && unwritable.contains(&*target);
                     let mut given = inline(&[("name", name.into()), ("path", target.into())]);
-                    if let Some(mode) = mode.filter(|mode| *mode != 0o644) {
+                    if !is_kept {
                         given.set("mode", format!("{mode:04o}"));
                     }
                     table.push(if *is_secret { "secrets" } else { "configs" }, given);

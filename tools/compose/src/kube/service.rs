@@ -1,6 +1,7 @@
 //! Services, as aliases of apps and published ports.
 
 mod node_ports;
+mod replica;
 
 use compact::BTreeSet;
 
@@ -25,7 +26,15 @@ pub(super) fn services(
     let workloads =
         BTreeSet::from_iter(apps.iter().map(|(it, _)| (&it.namespace, app::name(&it.name))));
     for service in index.of_kind("Service") {
-        let targets = selected(index, service);
+        let replica = replica::selected(index, service);
+        if replica.is_some() && cx.request.flock.lacks_lifecycle {
+            service.node.consume();
+            let note = "it selects one replica, which needs release 0.6 on all nodes; until then it \
+                        is left out, or leads to all replicas if it has their workload's name";
+            cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
+            continue;
+        }
+        let targets = replica.map_or_else(|| selected(index, service), |(at, _)| vec![at]);
         index.budget.spend(targets.len() * (5 + 20 * service.spec().items_at("ports").len()));
         index.budget.check(&service.node.at)?;
         if targets.is_empty() {
@@ -37,7 +46,14 @@ pub(super) fn services(
         }
         let name = app::name(&service.name);
         let own = targets.iter().find(|at| app::name(&apps[**at].0.name) == name);
-        for at in &targets {
+        let kind = service.spec().text_at("type").unwrap_or_default();
+        let is_withheld = replica.is_some() && ["NodePort", "LoadBalancer"].contains(&&*kind);
+        if is_withheld {
+            service.node.consume();
+            let note = "a Service of one replica is reachable only within the flock";
+            cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
+        }
+        for at in targets.iter().filter(|_| !is_withheld) {
             let address = super::pool::address(cx, service, apps[*at].0);
             publish(cx, &mut free, service, address, &mut apps[*at].1);
         }
@@ -45,6 +61,9 @@ pub(super) fn services(
         let mut route = routing(service, &apps[targets[0]].1);
         if crate::load::is_true(service.spec(), "publishNotReadyAddresses") {
             route.set("unready", true);
+        }
+        if let Some((_, number)) = replica {
+            route.set("replica", u64::from(number));
         }
         if let (Some(own), 1) = (own, targets.len()) {
             apps[*own].1.table("service").0.extend(route.0);

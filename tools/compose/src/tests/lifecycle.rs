@@ -91,3 +91,21 @@ fn a_hook_that_is_added_to_a_deployed_file_applies() {
     let (spec, _) = spec_in(&workload("Deployment", "", "i", HOOKS), &flock, &[]);
     assert_eq!(spec.containers[0].pre_stop.len(), 1);
 }
+
+#[test]
+fn files_have_the_mode_of_kubernetes_unless_that_would_replace_the_pods() {
+    let text = |image: &str| {
+        format!(
+            "{{ apiVersion: v1, kind: ConfigMap, metadata: {{ name: m }}, data: {{ k: v }} }}\n---\n\
+             {{ apiVersion: apps/v1, kind: Deployment, metadata: {{ name: db }}, spec: {{ template: {{ spec: {{\n  \
+             volumes: [{{ name: v, configMap: {{ name: m }} }}], containers: [{{ name: c, image: {image},\n  \
+             volumeMounts: [{{ name: v, mountPath: /m }}] }}] }} }} }} }}"
+        )
+    };
+    let mode = |spec: &sched::Spec| spec.containers[0].configs[0].mode;
+    let (mut old, _) = spec_in(&text("i"), &Flock::default(), &[]);
+    assert_eq!(mode(&old), 0o644);
+    old.containers.iter_mut().for_each(|it| it.configs[0].mode = 0o444);
+    let flock = Flock { specs: vec![old], ..Flock::default() };
+    assert_eq!(["i", "j"].map(|image| mode(&spec_in(&text(image), &flock, &[]).0)), [0o444, 0o644]);
+}

@@ -71,9 +71,11 @@ struct Source {
     container: String,
 }
 
-/// Keeps the surviving pod of each slot; a second one is terminating or not started yet.
-fn one_each(pods: &mut Vec<Pod>) {
-    pods.dedup_by(|later, first| later.name == first.name && later.namespace == first.namespace);
+/// Keeps the surviving pod of each slot; a second one is terminating or not started yet. Returns
+/// the others.
+fn one_each(pods: &mut Vec<Pod>) -> Vec<Pod> {
+    let mut seen = BTreeSet::new();
+    pods.extract_if(.., |pod| !seen.insert((pod.namespace.clone(), pod.name.clone()))).collect()
 }
 
 async fn find_pods(context: &Context, args: &Query) -> Result<Vec<Pod>> {
@@ -87,10 +89,14 @@ async fn find_pods(context: &Context, args: &Query) -> Result<Vec<Pod>> {
 /// Reads logs as their nodes send them.
 pub async fn logs(context: &Context, args: &Query, sink: &mut Sink<'_>) -> Result<()> {
     let mut pods = find_pods(context, args).await?;
+    let mut stopping = Vec::new();
     if !args.follow || args.previous || args.pod.contains('.') {
-        one_each(&mut pods);
+        stopping = one_each(&mut pods);
+        stopping.retain(|pod| args.previous && pod.state == "stopping");
     }
-    if args.previous || pods.is_empty() {
+    if !stopping.is_empty() {
+        pods = stopping;
+    } else if args.previous || pods.is_empty() {
         // The logs of a terminated pod are wanted, not those of the running one.
         let running: Vec<String> = pods.iter().map(|pod| pod.claim.clone()).collect();
         let mut left = Vec::new();

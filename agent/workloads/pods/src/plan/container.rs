@@ -243,6 +243,7 @@ fn probe(from: &spec::Probe) -> Probe {
         every_ms: narrow(from.every_ms).max(1),
         timeout_ms: narrow(from.timeout_ms).max(1),
         start_grace_ms: narrow(from.start_grace_ms),
+        delay_ms: 0,
         failures: from.fail.max(1),
         successes: from.pass.max(1),
     }

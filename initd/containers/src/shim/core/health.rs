@@ -31,6 +31,7 @@ impl Health {
     pub(super) fn new(probe: &Probe, probe_kind: ProbeKind, now_us: u64) -> Self {
         let eager_us = if probe_kind == ProbeKind::Live { 0 } else { EAGER_US };
         let wait = if probe_kind == ProbeKind::Live { us(probe.every_ms) } else { 0 };
+        let wait = wait.max(us(probe.delay_ms));
         let probe = probe.clone();
         Self {
             probe,
@@ -46,7 +47,8 @@ impl Health {
     fn result(&mut self, ok: bool, now_us: u64, in_grace: bool) -> bool {
         self.running = false;
         let every = us(self.probe.every_ms);
-        let wait = if self.eager_us > 0 { self.eager_us.min(every) } else { every };
+        // Several successes have to span the time that the spec says.
+        let wait = if self.eager_us > 0 && !ok { self.eager_us.min(every) } else { every };
         self.eager_us = (self.eager_us * 2).min(every);
         self.at_us = now_us + wait;
         if ok == self.good || (!ok && in_grace) {
@@ -130,8 +132,9 @@ impl Supervisor {
         }
         // The startup probe has a fixed time span, regardless of how often it runs.
         let span_us = us(h.probe.every_ms).saturating_mul(u64::from(h.probe.failures));
-        let too_late = probe_kind == ProbeKind::Start && !ok && now_us >= since_us + span_us;
-        let in_grace = now_us < since_us + us(h.probe.start_grace_ms);
+        let counted_us = since_us + us(h.probe.start_grace_ms);
+        let too_late = probe_kind == ProbeKind::Start && !ok && now_us >= counted_us + span_us;
+        let in_grace = now_us < counted_us;
         if !h.result(ok, now_us, in_grace) && !too_late {
             return;
         }

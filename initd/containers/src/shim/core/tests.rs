@@ -72,6 +72,7 @@ fn a_container_is_ready_after_its_minimum_run_time() {
         every_ms: 1000,
         timeout_ms: 500,
         start_grace_ms: 0,
+        delay_ms: 0,
         failures: 3,
         successes: 1,
     };
@@ -299,6 +300,7 @@ fn probed(ready: bool) -> ContainerSpec {
         every_ms: 100,
         timeout_ms: 50,
         start_grace_ms: 0,
+        delay_ms: 0,
         failures: 2,
         successes: 1,
         check: Check::Tcp { port: 1 },
@@ -402,6 +404,33 @@ fn failures_in_the_start_grace_do_not_count() {
         now += 100 * MS;
     }
     assert_eq!(given_up_at, Some(1100 * MS));
+}
+
+/// When a container whose checks all give `ok` first causes `wanted`, in milliseconds.
+fn first_ms(c: ContainerSpec, kind: ProbeKind, ok: bool, wanted: &Output) -> Option<u64> {
+    let mut s = pod(vec![c]);
+    step(&mut s, 0, Input::Start);
+    step(&mut s, 0, Input::Started(0));
+    (0..2000).find(|ms| {
+        step(&mut s, ms * MS, Input::Timer);
+        step(&mut s, ms * MS, Input::Checked(0, kind, ok)).contains(wanted)
+    })
+}
+
+#[test]
+fn readiness_waits_for_the_delay_and_for_successes_at_the_interval() {
+    let mut c = probed(true);
+    c.ready = c.ready.map(|probe| Probe { delay_ms: 500, successes: 3, ..probe });
+    let ready = Output::Ready { container: 0, ready: true, pod_ready: true };
+    assert_eq!(first_ms(c, ProbeKind::Ready, true, &ready), Some(700));
+}
+
+#[test]
+fn the_time_of_a_startup_probe_begins_after_its_grace() {
+    let mut c = main_container(Restart::Always);
+    c.start = probed(true).ready.map(|probe| Probe { start_grace_ms: 1000, ..probe });
+    let given_up = first_ms(c, ProbeKind::Start, false, &Output::Unhealthy(0, ProbeKind::Start));
+    assert!(given_up.is_some_and(|ms| (1200..1300).contains(&ms)), "{given_up:?}");
 }
 
 #[test]
