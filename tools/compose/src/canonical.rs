@@ -6,6 +6,8 @@ use std::path::{Component, Path, PathBuf};
 use compact::BTreeMap;
 
 use crate::merge::{WRITTEN_SOURCE, deduplicate};
+use crate::scalar::{Type, typed};
+use crate::schema::Dialect;
 use crate::words;
 use crate::yaml::{At, Key, Node, Value};
 use crate::{Error, ports};
@@ -36,11 +38,25 @@ pub(crate) struct Base<'a> {
 }
 
 impl Base<'_> {
-    fn path(&self, node: &Node) -> Node {
+    fn path(&self, node: &Node) -> Result<Node, Error> {
+        check_string(node)?;
         let text = node.scalar().unwrap_or_default();
         let path = absolute(self.dir, &text, self.home).display().to_string();
-        Node::text(&node.at, path)
+        Ok(Node::text(&node.at, path))
     }
+}
+
+/// Whether YAML reads it as a number or a boolean.
+fn is_typed(node: &Node) -> bool {
+    matches!(&node.value, Value::Plain(text) if typed(text, Dialect::Compose).0 != Type::String)
+}
+
+/// For the values that are used before `schema` checks them.
+fn check_string(node: &Node) -> Result<(), Error> {
+    if is_typed(node) {
+        return Err(Error::at(&node.at, "expected a string; write this value in quotes"));
+    }
+    if node.is_null() { Ok(()) } else { text(node).map(drop) }
 }
 
 fn map(at: &At, entries: Vec<(&str, Node)>) -> Node {
@@ -115,6 +131,8 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
                 })?;
             }
             "networks" => names(node, |at| Node::new(at, Value::Null))?,
+            "profiles" => node.items().iter().try_for_each(check_string)?,
+            "command" | "entrypoint" if is_typed(node) => list(node),
             "command" | "entrypoint" => {
                 if let Some(text) = node.scalar() {
                     let words = words::split(&text)
@@ -125,10 +143,9 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
             }
             "healthcheck" => {
                 if let Some(test) = node.get_mut("test")
-                    && let Some(text) = test.scalar()
+                    && test.scalar().is_some()
                 {
-                    let words = ["CMD-SHELL".to_owned(), text];
-                    test.value = Value::List(words.map(|word| Node::text(&test.at, word)).into());
+                    test.value = Value::List(vec![Node::text(&test.at, "CMD-SHELL"), test.clone()]);
                 }
             }
             "deploy" => {
@@ -144,7 +161,7 @@ pub(crate) fn service(service: &mut Node, base: &Base<'_>) -> Result<(), Error> 
                         *item = map(&item.at, vec![("path", item.clone())]);
                     }
                     if let Some(path) = item.get("path").cloned() {
-                        item.set("path", base.path(&path));
+                        item.set("path", base.path(&path)?);
                         if base.is_main {
                             item.set(WRITTEN_SOURCE, path);
                         }
@@ -179,7 +196,7 @@ fn build(node: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     if let Some(context) = node.get_mut("context")
         && !context.scalar().is_some_and(|text| text.contains("://") || text.starts_with("git@"))
     {
-        *context = base.path(context);
+        *context = base.path(context)?;
     }
     if let Some(args) = node.get_mut("args") {
         pairs(args, &['='], &Value::Null)?;
@@ -193,7 +210,7 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     let Some(text) = item.scalar() else {
         let is_bind = item.get("type").and_then(Node::scalar).as_deref() == Some("bind");
         if let Some(source) = item.get("source").filter(|_| is_bind).cloned() {
-            item.set("source", base.path(&source));
+            item.set("source", base.path(&source)?);
             item.set(WRITTEN_SOURCE, source);
         }
         return Ok(());
@@ -215,7 +232,7 @@ fn volume(item: &mut Node, base: &Base<'_>) -> Result<(), Error> {
     };
     let is_path = first.starts_with(['/', '.', '~']);
     let source = match is_path {
-        true => base.path(&Node::text(&at, first)),
+        true => base.path(&Node::text(&at, first))?,
         false => Node::text(&at, first),
     };
     let kind = if is_path { "bind" } else { "volume" };

@@ -233,7 +233,12 @@ pub(crate) fn labels(cx: &mut Cx<'_>, service: &str, value: &Node) {
                 cx.notes.add(Weight::Lacking, &key, service, &name.at, *note);
             }
             None if crate::routes::reads(&name.name) => {}
-            None if labels::has_key(&name.name) => {}
+            None if labels::has_key(&name.name) => {
+                if node.scalar().is_some_and(|text| !text.is_empty() && !labels::is_word(&text)) {
+                    let note = "a value is kept only if it has up to 63 letters, digits and `-_./`";
+                    cx.notes.add(Weight::Differs, "labels", service, &name.at, note);
+                }
+            }
             None => cx.needless(&format!("labels: {}", name.name)),
         }
     }

@@ -11,6 +11,7 @@
 
 pub(crate) mod compose;
 pub(crate) mod kubernetes;
+mod rules;
 
 use sched::spec::diag::distance;
 
@@ -63,6 +64,8 @@ pub(crate) enum Form {
     Lenient(&'static Form, fn(&str) -> bool),
     /// The form, for a field that restricts an app. An invalid value stops a deployed app's update.
     Restriction(&'static Form),
+    /// The form, with a further rule of the original. A value that fails the test gets this note.
+    Rule(&'static Form, fn(&Node) -> bool, &'static str),
 }
 
 type Fields = &'static [(&'static str, Form)];
@@ -110,9 +113,10 @@ impl Form {
             Self::List(_) => "a list".into(),
             Self::Map(_) => "a map".into(),
             Self::AnyOf(forms) => Vec::from_iter(forms.iter().map(Self::description)).join(", or "),
-            Self::OrEmpty(form) | Self::Lenient(form, _) | Self::Restriction(form) => {
-                form.description()
-            }
+            Self::OrEmpty(form)
+            | Self::Lenient(form, _)
+            | Self::Restriction(form)
+            | Self::Rule(form, ..) => form.description(),
         }
     }
 
@@ -151,7 +155,9 @@ impl Form {
                 Verdict::Invalid if is_clear(text) => Verdict::Tolerated,
                 verdict => verdict,
             },
-            Self::OrEmpty(form) | Self::Restriction(form) => form.verdict(dialect, kind, text),
+            Self::OrEmpty(form) | Self::Restriction(form) | Self::Rule(form, ..) => {
+                form.verdict(dialect, kind, text)
+            }
         }
     }
 }
@@ -228,6 +234,12 @@ impl Checker<'_> {
             (Form::Any, _) => node.mark_checked(),
             (Form::Restriction(form), _) => {
                 self.visit(form, Field { restricts: true, ..field }, node)?;
+            }
+            (Form::Rule(form, test, problem), _) => {
+                self.visit(form, field, node)?;
+                if !node.marks().is_reported && !test(node) {
+                    self.tolerate(field, node, problem);
+                }
             }
             (_, Value::Plain(text) | Value::Text(text)) => self.scalar(form, field, node, text)?,
             (Form::List(_), Value::List(items)) if items.len() > ENTRIES_MAX => {
@@ -385,6 +397,14 @@ impl Checker<'_> {
 /// For [`Form::Lenient`], where the original accepts any text and fails or ignores it later.
 fn always(_: &str) -> bool {
     true
+}
+
+/// A scalar's text, for a [`Form::Rule`]. That is no read: the value may still be unused.
+fn written(node: &Node) -> Option<&str> {
+    match &node.value {
+        Value::Plain(text) | Value::Text(text) => Some(text),
+        _ => None,
+    }
 }
 
 fn is_address(text: &str) -> bool {

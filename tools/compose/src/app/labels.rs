@@ -14,7 +14,7 @@ pub(crate) fn has_key(key: &str) -> bool {
     is_word(key) && !["namespace", SITE_LABEL].contains(&key) && !key.starts_with("quelea/")
 }
 
-fn is_word(text: &str) -> bool {
+pub(crate) fn is_word(text: &str) -> bool {
     (1..=63).contains(&text.len())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
 }

@@ -8,7 +8,7 @@ use crate::yaml::Node;
 const MILLIBYTES_MIN: f64 = (1_u64 << 26) as f64;
 
 /// `None` for a negative quantity too; no field that is read allows one.
-fn value(text: &str) -> Option<f64> {
+pub(crate) fn value(text: &str) -> Option<f64> {
     let text = text.trim();
     let text = text.strip_prefix('+').unwrap_or(text);
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());

@@ -4,13 +4,13 @@ use sched::spec::units;
 
 use super::Form::{
     self, Any, AnyOf, Boolean, Content, Integer, Lenient, List, Map, Measure, OrEmpty, Pattern,
-    Restriction, Scalar, Text, Word,
+    Restriction, Rule, Scalar, Text, Word,
 };
 use super::kubernetes::{CAPABILITY, DROPPED};
-use super::{Checker, Dialect, always, is_address};
+use super::{Checker, Dialect, always, is_address, written};
 use crate::load::Project;
 use crate::note::Notes;
-use crate::yaml::Node;
+use crate::yaml::{Node, Value};
 use crate::{Error, Request, deployed, ports, service};
 
 const SECTIONS: [(&str, Form); 5] = [
@@ -46,6 +46,8 @@ const INTEGER: Form = Integer(i64::MIN, i64::MAX);
 const COUNT: Form = Integer(0, i64::MAX);
 const NUMBER: Form =
     Measure("a number such as 2 or 0.5", |text| text.parse::<f64>().is_ok_and(f64::is_finite));
+const CPUS: Form =
+    Rule(&NUMBER, |it| !written(it).is_some_and(|it| it.starts_with('-')), "it is negative");
 const SIZE: Form = Measure("a size such as 512m, 1.5g or 64kb", |text| {
     text == "-1" || service::bytes(text).is_some()
 });
@@ -53,11 +55,27 @@ const DURATION: Form =
     Lenient(&Pattern("a duration such as 30s, 1m30s or 500ms", is_duration), |text| {
         units::duration_ms(text).is_ok()
     });
+/// Docker takes -1 or 0 for no limit, and its daemon refuses less.
+const AMOUNT: Form = Lenient(&Integer(-1, i64::MAX), is_count);
 const TEXTS: Form = List(&Text);
 const SCALARS: Form = Map(&[("*", Scalar)]);
 const MODE: Form =
     Measure("a mode such as 0440", |text| text.trim_start_matches("0o").parse::<u32>().is_ok());
 const ADDRESS: Form = Pattern("an IP address", |text| is_address(text.trim_matches(['[', ']'])));
+
+/// For the fields in which Docker converts no number with a decimal point or an exponent.
+const fn whole(form: &'static Form) -> Form {
+    Rule(form, |node| !is_float(node), "write it as a whole number")
+}
+
+fn is_float(node: &Node) -> bool {
+    matches!(&node.value, Value::Plain(text) if text.parse::<f64>().is_ok() && !is_count(text))
+}
+
+/// For the fields in which Docker converts no string.
+const fn unquoted(form: &'static Form) -> Form {
+    Rule(form, |node| !matches!(node.value, Value::Text(_)), "write it as a number, without quotes")
+}
 
 /// As Go reads one, with days.
 fn is_duration(text: &str) -> bool {
@@ -75,6 +93,15 @@ fn has_right_case(text: &str) -> bool {
     words.iter().all(|it| *it == word || !it.eq_ignore_ascii_case(word))
 }
 
+fn is_shared_mode(text: &str) -> bool {
+    let word = text.split(':').next().unwrap_or_default();
+    ["host", "none", "private", "shareable", "service", "container"].contains(&word)
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/".contains(c))
+}
+
 /// Words that only the Docker daemon or Swarm checks.
 macro_rules! unchecked {
     ($words:literal) => {
@@ -83,7 +110,9 @@ macro_rules! unchecked {
 }
 
 const SERVICE: Form = Map(&[
-    ("image container_name hostname domainname working_dir platform stop_signal", Text),
+    ("image hostname domainname working_dir stop_signal", Text),
+    ("container_name", Lenient(&Pattern("a name of letters, digits and `_.-`", is_name), always)),
+    ("platform", OrEmpty(&Lenient(&Pattern("a platform such as linux/arm64", is_name), always))),
     ("environment annotations sysctls storage_opt", SCALARS),
     ("volumes", List(&MOUNT)),
     ("ports", List(&PORT)),
@@ -103,23 +132,27 @@ const SERVICE: Form = Map(&[
     ("cap_add", List(&CAPABILITY)),
     ("cap_drop", DROPPED),
     ("security_opt links volumes_from tmpfs profiles dns dns_opt dns_search x-ports", TEXTS),
-    ("expose group_add", List(&Measure("a name or a number", always))),
+    ("expose group_add", List(&AnyOf(&[Text, NUMBER]))),
     (
-        "network_mode pid ipc uts userns_mode",
+        "pid ipc",
+        OrEmpty(&Lenient(&Pattern("a mode in lower case, such as host", is_shared_mode), always)),
+    ),
+    (
+        "network_mode uts userns_mode",
         Lenient(&Pattern("a mode in lower case, such as host", has_right_case), always),
     ),
     ("cgroup", Word("host private")),
     ("pull_policy", PULL_POLICY),
     ("mem_limit", Restriction(&SIZE)),
     ("mem_reservation memswap_limit shm_size", SIZE),
-    ("cpus", Restriction(&NUMBER)),
-    ("cpu_count cpu_quota cpu_period pids_limit", Restriction(&INTEGER)),
-    ("cpu_shares cpu_percent", INTEGER),
+    ("cpus", Restriction(&CPUS)),
+    ("cpu_count cpu_quota cpu_period pids_limit", Restriction(&AMOUNT)),
+    ("cpu_shares cpu_percent", AMOUNT),
     ("scale", COUNT),
     ("oom_score_adj", Integer(-1000, 1000)),
     ("stop_grace_period", DURATION),
     ("secrets configs", List(&VALUE_MOUNT)),
-    ("ulimits", Restriction(&Map(&[("*", AnyOf(&[LIMIT, Map(&[("soft hard", LIMIT)])]))]))),
+    ("ulimits", Restriction(&Map(&[("*", ULIMIT)]))),
     ("extra_hosts", Map(&[("*", AnyOf(&[Text, TEXTS]))])),
     ("logging", LOGGING),
     ("devices", List(&AnyOf(&[Text, Map(&[("source target permissions", Text)])]))),
@@ -133,6 +166,7 @@ fn is_count(text: &str) -> bool {
 }
 
 const LIMIT: Form = Lenient(&INTEGER, |text| text == "unlimited" || units::size(text).is_ok());
+const ULIMIT: Form = whole(&AnyOf(&[LIMIT, Map(&[("soft hard", whole(&LIMIT))])]));
 const PULL_POLICY: Form = Pattern(
     "always, never, missing, if_not_present, build, daily, weekly or every_DURATION",
     |text| {
@@ -142,7 +176,6 @@ const PULL_POLICY: Form = Pattern(
             || period.is_some_and(|it| is_duration(&it.replace('w', "d")))
     },
 );
-/// Docker does not check labels; the programs that read these would.
 const HOOK: Form = Map(&[
     ("command", AnyOf(&[Content, List(&Content)])),
     ("user", Restriction(&Text)),
@@ -150,6 +183,7 @@ const HOOK: Form = Map(&[
     ("privileged", Boolean),
     ("environment", AnyOf(&[SCALARS, TEXTS])),
 ]);
+/// Docker does not check labels; the programs that read these would.
 const LABELS: Form = Map(&[
     ("traefik.enable traefik.http.routers.*.tls autoheal", OrEmpty(&Lenient(&FLAG, always))),
     ("traefik.http.routers.*.priority traefik.*.burst", OrEmpty(&Lenient(&INTEGER, always))),
@@ -183,8 +217,8 @@ const PORTS: Form =
     Measure("a port such as 80, or a range such as 80-90", |text| ports::range(text).is_some());
 const PORT: Form = Map(&[
     ("target", PORTS),
-    ("published", OrEmpty(&AnyOf(&[PORTS, Integer(0, 0)]))),
-    ("host_ip", Restriction(&OrEmpty(&Lenient(&ADDRESS, |text| text == "localhost")))),
+    ("published", whole(&OrEmpty(&AnyOf(&[PORTS, Integer(0, 0)])))),
+    ("host_ip", Restriction(&Lenient(&ADDRESS, |text| matches!(text, "" | "localhost")))),
     ("protocol", Text),
     ("mode", unchecked!("ingress host")),
 ]);
@@ -194,7 +228,7 @@ const MOUNT: Form = Map(&[
     ("read_only", Restriction(&Boolean)),
     ("volume", Map(&[("nocopy", Boolean), ("subpath", Restriction(&Text))])),
     ("bind", Map(&[("create_host_path", Boolean), ("propagation", Text)])),
-    ("tmpfs", Restriction(&Map(&[("size", SIZE), ("mode", MODE)]))),
+    ("tmpfs", Restriction(&Map(&[("size", SIZE), ("mode", unquoted(&MODE))]))),
     ("x-quelea", OPTIONS),
     ("written*", Any),
 ]);
@@ -212,12 +246,14 @@ const LOGGING: Form = Map(&[
         ]),
     ),
 ]);
+const ALL: Form = Pattern("all", |text| text.eq_ignore_ascii_case("all"));
 const DEVICE_REQUEST: Form = Map(&[
     ("driver", Text),
-    ("count", AnyOf(&[Integer(-1, i64::MAX), Pattern("all", |it| it.eq_ignore_ascii_case("all"))])),
+    ("count", whole(&AnyOf(&[Integer(-1, i64::MAX), ALL]))),
     ("device_ids capabilities", TEXTS),
 ]);
-const BLOCK_IO: Form = Map(&[("weight", COUNT), ("device_*", List(&Map(&[("rate", SIZE)])))]);
+const BLOCK_IO: Form =
+    Map(&[("weight", unquoted(&COUNT)), ("device_*", List(&Map(&[("rate", SIZE)])))]);
 const RESOURCES: Form = Map(&[
     ("cpus", NUMBER),
     ("memory", SIZE),
@@ -262,7 +298,11 @@ const DEPLOY: Form = Map(&[
     ),
 ]);
 
-const EXTERNAL: Form = AnyOf(&[Boolean, Map(&[("name", Text)])]);
+const EXTERNAL: Form = Rule(
+    &AnyOf(&[Boolean, Map(&[("name", Text)])]),
+    |it| it.entries().iter().all(|(key, _)| key.name == "name" || key.name.starts_with("x-")),
+    "its only key is `name`",
+);
 const NETWORK: Form = Map(&[
     ("name driver", Text),
     ("external", EXTERNAL),

@@ -6,7 +6,7 @@ use super::Form::{
     self, Any, AnyOf, Boolean, Content, Encoded, Integer, Lenient, List, Map, Measure, OrEmpty,
     Pattern, Restriction, Text, Word,
 };
-use super::{always, is_address, is_range};
+use super::{always, is_address, is_range, rules};
 use crate::kube::quantity;
 use crate::scalar::{decode_base64, truth};
 
@@ -19,7 +19,7 @@ pub(crate) fn of_kind(kind: &str) -> &'static Form {
         "DaemonSet" => &Map(&[("spec", DAEMON_SET)]),
         "Job" => &Map(&[("spec", JOB)]),
         "CronJob" => &Map(&[("spec", CRON_JOB)]),
-        "Service" => &Map(&[("spec", SERVICE)]),
+        "Service" => &const { Map(&[("spec", rules::service(&SERVICE))]) },
         "ConfigMap" => &Map(&[("data", STRINGS), ("binaryData", BASE64), ("immutable", Boolean)]),
         "Secret" => &Map(&[
             ("stringData", Restriction(&STRINGS)),
@@ -141,6 +141,13 @@ fn is_port_name(text: &str) -> bool {
     text.len() <= 15 && is_label(text) && text.contains(char::is_alphabetic) && !text.contains("--")
 }
 
+/// Each part of a name is capitalised, and only the region `US` is all in capitals.
+fn has_zone_case(text: &str) -> bool {
+    let region = text.split_once('/').map_or("", |(region, _)| region);
+    text.split('/').all(|part| part.starts_with(char::is_uppercase))
+        && (region.len() <= "US".len() || region.contains(char::is_lowercase))
+}
+
 fn is_percentage(text: &str) -> bool {
     text.strip_suffix('%').is_some_and(|number| number.parse::<u32>().is_ok())
 }
@@ -225,7 +232,8 @@ const JOB: Form = Map(&[
 ]);
 const CRON_JOB: Form = Map(&[
     ("jobTemplate", Map(&[("spec", JOB)])),
-    ("schedule timeZone", Text),
+    ("schedule", Text),
+    ("timeZone", Lenient(&Pattern("a time zone such as Europe/Berlin", has_zone_case), always)),
     ("startingDeadlineSeconds", SECONDS),
     ("concurrencyPolicy", OrEmpty(&Word("Allow Forbid Replace"))),
     ("suspend", Boolean),
@@ -257,7 +265,7 @@ const POD_SPEC: Form = Map(&[
     ("nodeSelector", LABELS),
     ("priority", PRIORITY),
     ("preemptionPolicy", PREEMPTION),
-    ("tolerations", List(&TOLERATION)),
+    ("tolerations", List(&rules::toleration(&TOLERATION))),
     ("affinity", Map(&[("podAffinity podAntiAffinity", POD_AFFINITY), ("*", NODE_AFFINITY)])),
 ]);
 const TOLERATION: Form = Map(&[
@@ -332,6 +340,7 @@ const CONTAINER_PORT: Form = Map(&[
     ("hostIP", Restriction(&OrEmpty(&Lenient(&ADDRESS, |text| text == "localhost")))),
 ]);
 const MAP_REFERENCE: Form = Map(&[("name", NAME), ("key", KEY), ("optional", Boolean)]);
+const RESOURCE_FIELD: Form = Map(&[("containerName resource", Text), ("divisor", QUANTITY)]);
 const VARIABLE: Form = Map(&[
     ("name", Pattern("a name without `=`", |text| !text.is_empty() && !text.contains('='))),
     ("value", Content),
@@ -340,7 +349,7 @@ const VARIABLE: Form = Map(&[
         Map(&[
             ("configMapKeyRef secretKeyRef", MAP_REFERENCE),
             ("fieldRef", Map(&[("fieldPath", Text)])),
-            ("resourceFieldRef", Map(&[("containerName resource", Text), ("divisor", QUANTITY)])),
+            ("resourceFieldRef", rules::divisor(&RESOURCE_FIELD)),
         ]),
     ),
 ]);
@@ -404,7 +413,8 @@ const VOLUME: Form = Map(&[
     ("persistentVolumeClaim", Map(&[("claimName", NAME), ("readOnly", Restriction(&Boolean))])),
     ("emptyDir", Map(&[("medium", MEDIUM), ("sizeLimit", Restriction(&SIZE))])),
     ("hostPath", HOST_PATH),
-    ("nfs rbd iscsi", SERVER),
+    ("nfs", rules::nfs(&SERVER)),
+    ("rbd iscsi", SERVER),
     ("mountOptions", TEXTS),
 ]);
 /// The kubelet refuses another one.
@@ -431,7 +441,8 @@ const PERSISTENT_VOLUME: Form = Map(&[
     ("persistentVolumeReclaimPolicy", OrEmpty(&Word("Retain Delete Recycle"))),
     ("claimRef", REFERENCE),
     ("hostPath local", HOST_PATH),
-    ("nfs rbd iscsi", SERVER),
+    ("nfs", rules::nfs(&SERVER)),
+    ("rbd iscsi", SERVER),
     ("mountOptions", TEXTS),
     ("nodeAffinity", Map(&[("required", NODE_SELECTOR)])),
 ]);
@@ -457,6 +468,11 @@ const SERVICE: Form = Map(&[
     ("publishNotReadyAddresses", Boolean),
     ("externalTrafficPolicy internalTrafficPolicy", TRAFFIC_POLICY),
 ]);
+const POLICY_PORT: Form = Map(&[
+    ("port", NAMED_PORT),
+    ("endPort", PORT),
+    ("protocol", Lenient(&Word("TCP UDP SCTP"), str::is_empty)),
+]);
 const PEERS: Form = List(&Map(&[
     ("podSelector namespaceSelector", SELECTOR),
     ("ipBlock", Map(&[("cidr", RANGE), ("except", List(&RANGE))])),
@@ -466,13 +482,7 @@ const POLICY: Form = Map(&[
     ("policyTypes", List(&Word("Ingress Egress"))),
     (
         "ingress egress",
-        List(&Map(&[
-            ("from to", PEERS),
-            (
-                "ports",
-                List(&Map(&[("port", NAMED_PORT), ("endPort", PORT), ("protocol", PROTOCOL)])),
-            ),
-        ])),
+        List(&Map(&[("from to", PEERS), ("ports", List(&rules::port_range(&POLICY_PORT)))])),
     ),
 ]);
 const BUDGET: Form = Map(&[("selector", SELECTOR), ("minAvailable maxUnavailable", AMOUNT)]);
@@ -481,23 +491,21 @@ const METRIC_TARGET: Form = Map(&[
     ("averageUtilization", POSITIVE),
     ("averageValue", QUANTITY),
 ]);
+const METRIC: Form = Map(&[
+    ("name", Text),
+    ("metric", REFERENCE),
+    ("target", METRIC_TARGET),
+    ("targetAverageUtilization", POSITIVE),
+]);
 const AUTOSCALER: Form = Map(&[
     ("scaleTargetRef", REFERENCE),
-    ("minReplicas", COUNT),
+    ("minReplicas", Lenient(&POSITIVE, |text| text == "0")),
     ("maxReplicas targetCPUUtilizationPercentage", POSITIVE),
     (
         "metrics",
         List(&Map(&[
             ("type", Word("Resource ContainerResource Pods Object External")),
-            (
-                "resource pods",
-                Map(&[
-                    ("name", Text),
-                    ("metric", REFERENCE),
-                    ("target", METRIC_TARGET),
-                    ("targetAverageUtilization", POSITIVE),
-                ]),
-            ),
+            ("resource pods", rules::metric(&METRIC)),
         ])),
     ),
     ("behavior", Map(&[("scaleDown", Map(&[("stabilizationWindowSeconds", Integer(0, 3600))]))])),
@@ -521,13 +529,11 @@ const INGRESS_PATH: Form = Map(&[
         ]),
     ),
 ]);
+const INGRESS_PATHS: Form = List(&rules::path(&INGRESS_PATH));
 const INGRESS: Form = Map(&[
-    (
-        "rules",
-        List(&Map(&[("host", OrEmpty(&HOST)), ("http", Map(&[("paths", List(&INGRESS_PATH))]))])),
-    ),
+    ("rules", List(&Map(&[("host", OrEmpty(&HOST)), ("http", Map(&[("paths", INGRESS_PATHS)]))]))),
     ("tls", List(&Map(&[("hosts", List(&HOST)), ("secretName", OrEmpty(&NAME))]))),
-    ("ingressClassName", Restriction(&OrEmpty(&NAME))),
+    ("ingressClassName", Restriction(&Lenient(&NAME, str::is_empty))),
 ]);
 const HEADERS: Form = List(&Map(&[("name value", Text)]));
 const FILTERS: Form = List(&Map(&[
