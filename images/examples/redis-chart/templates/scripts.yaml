@@ -4,18 +4,13 @@ metadata:
   name: {{ .Release.Name }}-scripts
 data:
   # Without a ready sentinel, a new member concludes that it is the first: this relies on the order.
-  find-master.sh: |
+  configure.sh: |
     own=$HOSTNAME.{{ .Release.Name }}-peers.{{ .Release.Namespace }}.svc.cluster.local
     master=$(timeout 5 redis-cli -h {{ .Release.Name }}-sentinel -p 26379 sentinel get-master-addr-by-name main | head -n 1)
     [ -n "$master" ] || master=$(grep -s '^sentinel monitor' /data/sentinel.conf | cut -d ' ' -f 4)
     master=${master:-$own}
-  redis.sh: |
-    . /scripts/find-master.sh
-    [ "$master" = "$own" ] || set -- "$@" --replicaof "$master" 6379
-    exec redis-server --dir /data --protected-mode no --appendonly yes --appendfsync always \
-      --replica-announce-ip "$own" --repl-diskless-sync-delay 0 --min-replicas-to-write 1 "$@"
-  sentinel.sh: |
-    . /scripts/find-master.sh
+    echo "replica-announce-ip $own" >/data/redis.conf
+    [ "$master" = "$own" ] || echo "replicaof $master 6379" >>/data/redis.conf
     cat >/data/sentinel.conf <<END
     protected-mode no
     sentinel resolve-hostnames yes
@@ -26,7 +21,9 @@ data:
     sentinel down-after-milliseconds main 5000
     sentinel failover-timeout main 10000
     END
-    exec redis-server /data/sentinel.conf --sentinel
+  redis.sh: |
+    exec redis-server /data/redis.conf --dir /data --protected-mode no --appendonly yes --appendfsync always \
+      --repl-diskless-sync-delay 0 --min-replicas-to-write 1 "$@"
   hand-over.sh: |
     is_master() { redis-cli -p 26379 sentinel get-master-addr-by-name main | grep -q "^$HOSTNAME\."; }
     is_master || exit 0

@@ -35,6 +35,11 @@ spec:
         - name: scripts
           configMap:
             name: {{ .Release.Name }}-scripts
+      initContainers:
+        - name: configure
+          image: {{ .Values.image }}
+          command: [sh, /scripts/configure.sh]
+          volumeMounts: [{ name: data, mountPath: /data }, { name: scripts, mountPath: /scripts }]
       containers:
         - name: redis
           image: {{ .Values.image }}
@@ -54,7 +59,7 @@ spec:
             timeoutSeconds: 5
         - name: sentinel
           image: {{ .Values.image }}
-          command: [sh, /scripts/sentinel.sh]
+          command: [redis-server, /data/sentinel.conf, --sentinel]
           volumeMounts: [{ name: data, mountPath: /data }, { name: scripts, mountPath: /scripts }]
           lifecycle: { preStop: { exec: { command: [sh, /scripts/await-hand-over.sh] } } }
           readinessProbe: { exec: { command: [redis-cli, -p, "26379", ping] }, periodSeconds: 2, timeoutSeconds: 5 }
