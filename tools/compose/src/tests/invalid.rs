@@ -190,3 +190,22 @@ fn an_unknown_key_is_refused_also_with_an_empty_value() {
     assert!(convert("usEr").unwrap_err().to_string().contains("unknown service key"));
     convert("hostname").unwrap();
 }
+
+#[test]
+fn a_clear_value_that_the_original_refuses_gets_a_note() {
+    let key = |line| ("tty: true", line);
+    for (file, edit, wanted) in [
+        (MANIFEST, (", ports: [{ port: 80, targetPort: 80 }]", ""), "a Service needs `ports`"),
+        (MANIFEST, ("volumes:", "tolerations: [{ value: a }]\n      volumes:"), "operator: Exists"),
+        (PROJECT, key("command: 7"), "write it in quotes"),
+        (PROJECT, key("ulimits: { nproc: 500.0 }"), "write it as a whole number"),
+        (PROJECT, key("blkio_config: { weight: '300' }"), "without quotes"),
+        (PROJECT, key("pids_limit: -100"), "-1 or more"),
+        (PROJECT, key("labels: { a: two words }"), "a value is kept only if"),
+    ] {
+        let notes = edited(file, edit, &Flock::default()).unwrap().notes_text();
+        assert!(notes.contains(wanted), "{wanted}: {notes}");
+    }
+    let error = edited(PROJECT, key("build: 7"), &Flock::default()).err().unwrap();
+    assert!(error.to_string().contains("write this value in quotes"), "{error}");
+}

@@ -133,10 +133,10 @@ fn an_env_file_sees_the_service_and_earlier_files() {
     let done = converted(&[
         (
             "compose.yaml",
-            "services: { a: { image: i, env_file: [1, 2, ./2, 2], environment: [OWN=own] } }",
+            "services: { a: { image: i, env_file: [e, f, ./f, f], environment: [OWN=own] } }",
         ),
-        ("1", "USER=ann\nOWN=file"),
-        ("2", "URL=$USER:$OWN\nN=$N+"),
+        ("e", "USER=ann\nOWN=file"),
+        ("f", "URL=$USER:$OWN\nN=$N+"),
     ]);
     assert_eq!(env(&done, "a"), "N=++ OWN=own URL=ann:own USER=ann");
 }

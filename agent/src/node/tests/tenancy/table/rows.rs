@@ -313,7 +313,7 @@ pub(super) const LOCAL_KEYS: &[(&str, &str)] = &[
          rate_burst sticky_cookie scheme compress",
     ),
     ("lan", "mode"),
-    ("service", "role near sticky aliases ports headless unready"),
+    ("service", "role near sticky aliases ports headless unready replica"),
     ("place", "spread unique with"),
     ("spread", "by max_skew mode"),
     ("with", "by"),
