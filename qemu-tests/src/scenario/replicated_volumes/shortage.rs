@@ -56,7 +56,7 @@ fn run_in(run: &mut Run, app: &str, script: &str) -> Result<()> {
 
 /// The evictions and OOM kills so far, each as the pod and the cause.
 fn stops(run: &mut Run) -> Result<Vec<String>> {
-    let events = run.rack.quelea(&["events", "--node", "n2"])?;
+    let events = run.rack.quelea(&["events", "--on", "n2", "--since", "1h"])?;
     let describe = |line: &str| {
         let (_, rest) = line.split_once("pod/")?;
         let cause = match rest.split_whitespace().nth(1)? {
