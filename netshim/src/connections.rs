@@ -183,8 +183,9 @@ impl Connections {
         }
         let clash = flow.key(Direction::Reply).and_then(|key| self.find(Direction::Reply, key));
         let Some((at, other)) = clash else { return Ok(()) };
-        if self.has_expired(now_us, &other) || !self.translate(flow) {
-            if other.state.is_protected() {
+        let has_expired = self.has_expired(now_us, &other);
+        if has_expired || !self.translate(flow) {
+            if other.state.is_protected() && !has_expired {
                 return Err(Limit::Connections);
             }
             self.remove(at);
