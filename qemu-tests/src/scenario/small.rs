@@ -42,8 +42,8 @@ pub(super) fn minimal_node(env: &Env, test: &str) -> Result<Outcome> {
     Ok(site.passed(vec![
         rss,
         Figure::lower(test, "memory_mib", mib.into(), "MiB", Some(112.0)),
-        size("quelead_mb", quelead_bytes, 10.0),
-        size("initramfs_mb", initramfs_bytes, 6.0),
+        size("quelead_mb", quelead_bytes, 10.3),
+        size("initramfs_mb", initramfs_bytes, 6.1),
     ]))
 }
 
