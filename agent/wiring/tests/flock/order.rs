@@ -58,6 +58,30 @@ fn an_update_waits_for_scaling_down() {
 }
 
 #[test]
+fn only_the_second_exit_of_an_ordered_replica_fails_its_update() {
+    for (when, restarts, is_rolled_back) in
+        [("always", 1, false), ("always", 2, true), ("never", 1, true)]
+    {
+        let mut f = Flock::new(3, 3);
+        f.submit(&ordered(when, 1, "v1"), false);
+        f.run(5 * S);
+        f.never_ready.push("v2".into());
+        let old = Vec::from_iter(f.nodes.values().flat_map(|node| node.pods.keys().cloned()));
+        f.update(&ordered(when, 1, "v2"));
+        f.run(5 * S);
+        let new = f.nodes.iter().find_map(|(name, node)| {
+            Some((name.clone(), node.pods.keys().find(|id| !old.contains(id))?.clone()))
+        });
+        let (node, id) = new.expect("a new pod");
+        let (code, reason) = (Some(1), String::new());
+        let exit = PodObservation::Exited { code, signal: None, oom: false, restarts, reason };
+        f.observe(&node, &id, exit);
+        f.run(10 * S);
+        assert_eq!(!f.nodes[&node].pods.contains_key(&id), is_rolled_back, "{when} {restarts}");
+    }
+}
+
+#[test]
 fn only_updates_are_ordered_if_the_spec_says_so() {
     let mut f = Flock::new(3, 3);
     f.never_ready.push("stuck".into());
