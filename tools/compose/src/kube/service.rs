@@ -50,7 +50,8 @@ pub(super) fn services(
         let is_withheld = replica.is_some() && ["NodePort", "LoadBalancer"].contains(&&*kind);
         if is_withheld {
             service.node.consume();
-            let note = "a Service of one replica is reachable only within the flock";
+            let note = "it selects one pod, so its ports are not opened on the nodes; reach it by its \
+                        name from within the flock, or with `quelea pod port-forward`";
             cx.notes.add(Weight::Lacking, "Service", &service.name, &service.node.at, note);
         }
         for at in targets.iter().filter(|_| !is_withheld) {
