@@ -32,6 +32,8 @@ const EVENTS_MAX: usize = 256;
 const SLICE_US: u64 = 250;
 /// The workers get threads of their own when the first has been busy for half of this time.
 const LOAD_WINDOW_US: u64 = 100_000;
+/// The most that one round counts as load. A round that takes longer has waited for a CPU.
+const ROUND_MAX_US: u64 = 10_000;
 /// How long a worker that stops may take for the packets that it has read.
 const DRAIN_US: u64 = 5_000;
 
@@ -93,7 +95,7 @@ pub(super) fn run(mut workers: Vec<Worker>, status: Option<&Status>) {
         if now_us >= window_us + LOAD_WINDOW_US {
             (window_us, busy_us) = (own.woken_us, 0);
         }
-        busy_us += now_us - own.woken_us;
+        busy_us += (now_us - own.woken_us).min(ROUND_MAX_US);
         if busy_us >= LOAD_WINDOW_US / 2 {
             busy_us = 0;
             start_threads(&own, &mut guests, status);

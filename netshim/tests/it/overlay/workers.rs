@@ -76,6 +76,17 @@ fn connected(options: [Options; 2], prepare: fn(&Net)) -> (Net, Pod, Pod) {
 }
 
 #[test]
+fn idle_workers_share_one_thread() {
+    if skip("idle_workers_share_one_thread") {
+        return;
+    }
+    let mut net = Net::new(&[EIGHT]);
+    let (a, b) = (net.nodes[0].pod(), net.nodes[0].pod());
+    assert!(ping(&a.netns, b.addr.ip4.into()));
+    assert_eq!(net.nodes[0].overlay().stats().threads, 1);
+}
+
+#[test]
 fn flows_stay_in_order_while_workers_get_their_threads() {
     if skip("flows_stay_in_order_while_workers_get_their_threads") {
         return;
@@ -84,7 +95,6 @@ fn flows_stay_in_order_while_workers_get_their_threads() {
     let link = inside(&a.netns, || support::ip_output("-d link show eth0"));
     assert!(link.contains("numqueues 8"), "{link}");
     let threads = |node: usize| net.nodes[node].overlay().stats().threads;
-    assert_eq!([threads(0), threads(1)], [1, 1], "without load");
     note_ports(&net.nodes[1]);
     let began = Instant::now();
     send_in_order(&a, (&b, b.addr.ip4.into()), 128, |_| {
