@@ -48,7 +48,9 @@ impl Catalog {
         match &split(command).1[..] {
             args @ ["xtask", ..] => self.check_task(args),
             ["test", args @ ..] => self.check_tests(args),
-            ["run", "-p", package, ..] => self.check_tests(&["-p", package]),
+            ["run", "-p", package, ..] | ["run", "--release", "-p", package, ..] => {
+                self.check_tests(&["-p", package])
+            }
             _ => bail!("it is no command of xtask, cargo test or cargo run"),
         }
     }
