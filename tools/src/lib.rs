@@ -46,5 +46,3 @@ mod redact;
 mod sys;
 pub mod terminal;
 pub mod text;
-
-pub use sys::Allocator;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
 #[global_allocator]
-static ALLOCATOR: tools::Allocator = tools::Allocator;
+static ALLOCATOR: tools::ops::serve::Allocator = tools::ops::serve::Allocator;
 
 fn main() -> ExitCode {
     client::sys::forbid_backtraces();

@@ -15,7 +15,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use crate::Script;
 
-const PREFIX: &str = "quelea-revision-release-";
+const PREFIX: &str = records::Internal::Release.name();
 const MARKER_SUFFIX: &str = ".end";
 
 sched::tagged! {

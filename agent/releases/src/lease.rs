@@ -3,7 +3,7 @@
 
 use records::Key;
 
-const PREFIX: &str = "quelea-revision-lease-";
+const PREFIX: &str = records::Internal::Lease.name();
 pub const RENEW_MS: u64 = 2_000;
 /// A lease that is not renewed for this long holds up no other command.
 pub const EXPIRY_MS: u64 = 4 * RENEW_MS;

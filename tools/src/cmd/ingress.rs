@@ -65,7 +65,7 @@ async fn list_addresses(context: &Context, format: Format) -> Result<()> {
 }
 
 async fn list(context: &Context, format: Format) -> Result<()> {
-    let mut routes = ingress::routes(context).await?;
+    let mut routes = crate::ops::list::ingress::all(context).await?;
     routes.retain(|route| context.lists_name(&route.app) || context.lists(&route.owner));
     output::list(format, &routes, COLUMNS, |route| route.host.clone())?;
     if let Format::Table | Format::Wide = format {

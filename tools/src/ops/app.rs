@@ -6,6 +6,7 @@ pub mod conflict;
 pub mod deleters;
 pub mod deployment;
 pub mod history;
+pub mod host_owners;
 pub mod losses;
 pub mod outcome;
 mod program;

@@ -13,6 +13,7 @@ pub mod reach;
 pub mod remove;
 mod resolve;
 pub mod sources;
+pub mod sync_status;
 pub mod together;
 pub mod volumes;
 mod wanted;

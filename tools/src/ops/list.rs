@@ -1,7 +1,10 @@
 //! Read-only views of a flock: its nodes, apps, events and status.
 
+pub mod cold_start;
+pub mod ingress;
 pub mod labels;
 
+use client::types::Node;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -10,9 +13,9 @@ use client::{only, routes};
 use sched::{Failover, RackLoss};
 use serde::Serialize;
 
+use self::cold_start::ColdStart;
 use super::app::watch::AppWatcher;
 use super::context::{Context, split_namespace};
-use super::machine::cold_start::{self, ColdStart};
 
 /// The minimum interval between requests for events.
 const FOLLOW_EVERY: Duration = Duration::from_millis(300);
@@ -146,6 +149,17 @@ pub async fn outdated_nodes(
             Ok(outdated.map(|(node, _)| node).collect())
         }
     }
+}
+
+/// Whether Quelea is the PID 1 of this node's own machine.
+#[must_use]
+pub fn is_machine(node: &Node) -> bool {
+    !node.boot_state.is_empty()
+}
+
+#[must_use]
+pub fn has_offline_pool(node: &Node) -> bool {
+    node.condition_details.iter().any(|it| it.reason == "PoolOffline")
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Machines that Quelea boots: signed orders for their disks, installation, and `rack.toml`.
 
-pub mod cold_start;
 pub mod encryption;
 pub mod install;
 pub mod pools;
@@ -8,6 +7,7 @@ pub mod rack;
 pub mod rescue;
 pub mod rolling;
 
+use crate::ops::list::is_machine;
 use std::path::Path;
 use std::time::Duration;
 
@@ -23,12 +23,6 @@ use setup::order::{Action, Order, Upload};
 use super::context::Context;
 use super::node;
 use super::node::gate::{Gate, Terms};
-
-/// Whether Quelea is the PID 1 of this node's own machine.
-#[must_use]
-pub fn is_machine(node: &Node) -> bool {
-    !node.boot_state.is_empty()
-}
 
 /// Opens a boot directory whose `quelead` can be installed.
 pub fn open_image(dir: &Path) -> Result<BootDir> {

@@ -48,5 +48,6 @@ pub mod system_app;
 pub mod up;
 pub mod upgrade;
 pub mod values;
+pub mod volume_api;
 pub mod volumes;
 mod workspace;

@@ -15,10 +15,12 @@ mod problem;
 mod role;
 mod session;
 pub mod setup;
+mod sys;
 mod team;
 pub mod tokens;
 mod worker;
 
+pub use self::sys::Allocator;
 use std::net::SocketAddr;
 use std::sync::Arc;
 

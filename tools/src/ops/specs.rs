@@ -1,6 +1,7 @@
 //! Loads the specs of a command line from files, directories, standard input and Compose files.
 
 mod build;
+pub mod checkout;
 mod disk;
 mod excerpt;
 pub mod foreign;

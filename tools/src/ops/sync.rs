@@ -5,7 +5,6 @@
 //! What has to outlive the process is in [`status`]. [`install`] runs a follower as an app, whose
 //! [`health`] raises the alerts.
 
-mod checkout;
 mod drift;
 pub mod follower;
 mod git;
@@ -14,35 +13,14 @@ pub mod install;
 mod manifest;
 pub mod nodes;
 mod release;
-pub mod status;
 
-use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use serde::{Deserialize, Serialize};
 
-pub use self::checkout::Checkout;
+pub use crate::ops::deploy::sync_status::{self as status, Origin};
 use crate::ops::image::resolve::Pull;
-
-/// Where a project's files are.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Origin {
-    pub url: String,
-    /// A branch or a tag; `None` for the repository's default branch.
-    pub branch: Option<String>,
-    /// Files and directories, relative to the repository's root.
-    pub paths: Vec<String>,
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.url, self.paths.join(" "))?;
-        self.branch.iter().try_for_each(|branch| write!(f, " ({branch})"))
-    }
-}
 
 /// Files of this machine. Each pass reads them again, so that they can be rotated.
 #[derive(Clone, Debug, Default)]

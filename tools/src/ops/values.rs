@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use gossip::Record;
 use records::registry::{LOGIN, login_prefix};
 use records::sealed::{Bind, Circle, Rule, SealedValue, SealingSecret, WrappedKeys};
-use records::{ConfigObject, Key, Keyring};
+use records::{ConfigObject, Internal, Key, Keyring};
 use sched::Spec;
 use sched::spec::bounds::is_value_name;
 use sched::spec::{Allow, ValueMount};
@@ -22,15 +22,8 @@ use zeroize::Zeroizing;
 
 pub use self::provenance::{Provenance, planned, set_ms};
 use self::source::is_ended_line;
-use crate::ops::app::{deleters, losses};
 use crate::ops::context::{Context, split_namespace};
 use crate::ops::cosign;
-use crate::ops::release::revisions;
-
-/// The config with the last requests that `quelea serve` has carried out in a project.
-pub const REQUESTS: &str = "quelea-requests";
-/// Begins the names of the configs with the tokens of `quelea serve`.
-pub const TOKEN_PREFIX: &str = "quelea-token-";
 
 /// A secret or config as listed, without its value.
 #[derive(Clone, Debug, Serialize)]
@@ -80,21 +73,18 @@ pub async fn secrets(context: &Context) -> Result<Vec<View>> {
     Ok(secrets.filter_map(listed).collect())
 }
 
-/// Lists the configs, without their [`versions`] and the [`revisions`] of projects.
+/// Lists the configs, without their [`versions`] and the private [`Internal`] ones.
 pub async fn configs(context: &Context) -> Result<Vec<View>> {
     let records = context.records("c/").await?;
     let is_internal = |name: &str| {
         let (_, name) = split_namespace(name);
-        versions::is_version(name)
-            || name.starts_with(revisions::PREFIX)
-            || name == losses::CONFIG
-            || name == REQUESTS
-            || name.starts_with(TOKEN_PREFIX)
-            || name.starts_with(deleters::PREFIX)
-            || name.starts_with(crate::ops::deploy::sources::PREFIX)
-            || name.starts_with(crate::ops::deploy::volumes::copies::PREFIX)
+        versions::is_version(name) || private_content(name).is_some()
     };
     Ok(records.iter().filter_map(view).filter(|view| !is_internal(&view.name)).collect())
+}
+
+fn private_content(config: &str) -> Option<&'static str> {
+    Internal::of_name(config)?.private_content()
 }
 
 /// Encrypts a secret for the nodes that `to` selects (see [`circle`]), and returns their names.
@@ -120,11 +110,9 @@ pub async fn set_secret(
 pub async fn set_config(context: &Context, name: &str, value: &[u8]) -> Result<()> {
     let (namespace, object) = split_namespace(name);
     let key = named(Key::Config(namespace, object), object)?;
-    ensure!(
-        !object.starts_with(revisions::PREFIX),
-        "{name}: names that begin with `{}` are reserved for the history of projects; choose another",
-        revisions::PREFIX
-    );
+    if let Some(content) = private_content(object) {
+        bail!("{name}: this name is reserved for {content}; choose another");
+    }
     if object == cosign::POLICY {
         cosign::keys(value)?;
     }
@@ -389,6 +377,9 @@ pub async fn delete(context: &Context, last: &Record) -> Result<()> {
 pub async fn remove(context: &Context, kind: Kind, name: &str) -> Result<()> {
     let (namespace, object) = split_namespace(name);
     let last = existing(context, kind, namespace, object).await?;
+    if let Some(content) = private_content(object).filter(|_| kind == Kind::Config) {
+        bail!("{name} belongs to {content}, and cannot be deleted with `quelea config rm`");
+    }
     let users =
         users(context, namespace, kind, |given| versions::belongs_to(&given.name, object)).await?;
     ensure!(

@@ -1,17 +1,18 @@
 //! Persistent volumes: the local ones of replicas, and [`named`] ones.
 
+pub use crate::ops::volume_api::{files_of, owner};
+use crate::ops::volume_api::{on_node, path};
 use std::time::Duration;
 
 use anyhow::{Error, Result, ensure};
-use client::types::{FilesOf, Nodes, Volume};
-use client::{Endpoint, escape, routes};
+use client::types::{Nodes, Volume};
+use client::{Endpoint, routes};
 use sched::Owner;
 pub use volume_steps::command::replicated;
 
 use super::context::Context;
 use super::failure::missing;
 
-mod api;
 pub mod archive;
 pub mod classes;
 pub mod from_backup;
@@ -43,11 +44,6 @@ pub fn age(at_ms: u64) -> String {
     }
 }
 
-/// The replica or named volume that listed data belongs to.
-pub fn owner(volume: &Volume) -> Owner {
-    Owner::replica(&volume.namespace, &volume.app, volume.slot)
-}
-
 /// The name of that replica or volume, as commands take it.
 pub fn name(volume: &Volume) -> String {
     owner(volume).to_string()
@@ -76,16 +72,6 @@ pub fn explain_lost_node(error: Error, operation: &str, name: &str) -> Error {
         )),
         false => error,
     }
-}
-
-/// Returns the path of one of the volume routes.
-fn path(route: fn(String, String, u32) -> String, owner: &Owner) -> String {
-    route(escape(&owner.namespace), escape(&owner.app), owner.slot)
-}
-
-/// Returns the nodes that announce an owner's data, dead ones too.
-pub async fn files_of(context: &Context, owner: &Owner) -> Result<FilesOf> {
-    Ok(context.endpoint.get(&path(routes::volume, owner)).await?)
 }
 
 /// Returns the volumes of all nodes, and the nodes that did not answer.
@@ -141,10 +127,6 @@ async fn volumes_on(context: &Context, nodes: &Nodes, query: &str) -> (Vec<Volum
 /// The sort key of lists.
 fn order(volume: &Volume) -> impl Ord + use<> {
     (name(volume), volume.kept.clone(), volume.node.clone())
-}
-
-async fn on_node(endpoint: &Endpoint) -> Result<Vec<Volume>> {
-    Ok(endpoint.get(&routes::volumes()).await?)
 }
 
 /// Returns an owner's data on one node, without the copies that are kept beside it.

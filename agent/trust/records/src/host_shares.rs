@@ -16,7 +16,7 @@ fn entry(line: &str) -> Option<(&str, &str, bool)> {
 
 impl HostShares {
     /// The name of the config object in the owner's namespace.
-    pub const CONFIG: &str = "quelea-hosts";
+    pub const CONFIG: &str = crate::Internal::HostShares.name();
 
     #[must_use]
     pub fn from_body(body: &[u8]) -> Self {

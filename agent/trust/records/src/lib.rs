@@ -15,8 +15,8 @@
 //! - Every table is bounded by what exists now. Only evicted names and operators' deletions, other
 //!   than those of image names, are kept forever.
 //!
-//! [`Key`] is the table of all record kinds. The crate has no IO and no clock; only [`sealed`]
-//! draws random keys.
+//! [`Key`] is the table of all record kinds, and [`Internal`] of those that are stored as configs.
+//! The crate has no IO and no clock; only [`sealed`] draws random keys.
 
 mod app;
 pub mod backup;
@@ -27,6 +27,7 @@ mod config;
 pub mod hex;
 mod host_shares;
 mod ingress;
+mod internal;
 mod key;
 mod key_record;
 mod keyring;
@@ -45,6 +46,7 @@ pub use codec::ClaimCodec;
 pub use config::{CONFIG_BYTES_MAX, ConfigObject, is_self_describing};
 pub use host_shares::HostShares;
 pub use ingress::IngressSettings;
+pub use internal::Internal;
 pub use key::{
     AUTHORITY, BodyError, IMPORT_PAGES, Key, LABEL_BYTES_MAX, LABELS_MAX, NodeLabels,
     OPERATOR_KINDS, SEATS_MAX, Writer, check_labels,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::ops::context::Context;
 
 /// The names of these configs begin with it.
-pub const PREFIX: &str = "quelea-deleted-by-";
+const PREFIX: &str = records::Internal::Deleters.name();
 /// The oldest is overwritten. The audit log still has its person.
 const DELETIONS_MAX: usize = 32;
 

@@ -12,7 +12,7 @@ use sched::Owner;
 use crate::ops::context::Context;
 
 /// The config of a namespace that lists them.
-pub const CONFIG: &str = "quelea-lost-volumes";
+const CONFIG: &str = records::Internal::LostVolumes.name();
 
 /// By replica, the epoch and the node, as in [`records::Submission::files`].
 type Replicas = BTreeMap<u32, (u64, String)>;

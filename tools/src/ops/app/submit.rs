@@ -14,8 +14,8 @@ use records::{Key, Submission};
 use super::author;
 use super::deployment::{current, serves, verified};
 use super::history::replaced;
+use crate::ops::app::host_owners;
 use crate::ops::context::Context;
-use crate::ops::ingress::hosts;
 use crate::ops::lease;
 
 /// Whether an image changed only on secondary platforms. A pod's identity uses the first platform,
@@ -143,7 +143,7 @@ pub async fn complete(
         }
         _ => {}
     }
-    Ok(Submission { host_owners: hosts::owners_for(context, &version).await?, ..version })
+    Ok(Submission { host_owners: host_owners::owners_for(context, &version).await?, ..version })
 }
 
 /// Picks a service address that no other app has, as far as the connected node knows.

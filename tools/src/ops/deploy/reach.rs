@@ -7,7 +7,8 @@ use sched::Spec;
 use sched::spec::{Check, Publish};
 
 use crate::ops::context::Context;
-use crate::ops::{dev_flocks, ingress};
+use crate::ops::dev_flocks;
+use crate::ops::list::ingress;
 
 /// The number of node addresses listed.
 const NAMED_MAX: usize = 3;
@@ -35,7 +36,7 @@ pub async fn report(context: &Context, spec: &Spec) {
         context.note(format!("{name}: {way}"));
     }
     if spec.publish.iter().any(|publish| publish.web.is_some()) {
-        ingress::report(context, &name).await;
+        ingress::report_certificates(context, &name).await;
     }
 }
 

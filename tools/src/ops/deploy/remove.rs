@@ -20,7 +20,6 @@ use crate::ops::release::revisions;
 use crate::ops::release::{Release, State};
 use crate::ops::specs::Change;
 use crate::ops::specs::foreign::ComposeOptions;
-use crate::ops::sync;
 use crate::ops::values::{self, versions};
 
 /// The objects that `quelea rm` deleted, each as `NAMESPACE/NAME`.
@@ -245,7 +244,7 @@ pub async fn remove(
     }
     sources::forget(context, &selection.apps, selection.namespace.as_deref()).await?;
     if let Some(namespace) = &selection.namespace {
-        sync::status::note_deletion(context, namespace).await?;
+        crate::ops::deploy::sync_status::note_deletion(context, namespace).await?;
     }
     waited?;
     if let (Some(namespace), Some(timeout)) = (&selection.namespace, timeout) {

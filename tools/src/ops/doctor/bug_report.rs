@@ -20,7 +20,7 @@ use crate::ops::context::{Context, Target};
 use crate::ops::monitor::timeline::{Filter, Reader};
 use crate::ops::monitor::{self, alerts};
 use crate::ops::values::{self, Kind};
-use crate::ops::{flocks, gather, image, ingress, list, volumes};
+use crate::ops::{flocks, gather, image, list, volumes};
 
 const REDACTED: &str = "[redacted]";
 /// The ends of the spec keys below which nothing is shown: the operator names those keys.
@@ -83,7 +83,7 @@ async fn collect(context: &Context) -> Value {
         "volumes": part(volumes::list::rows(context).await.map(|(rows, _)| rows)),
         "backups": part(schedule::overview(context).await),
         "images": part(image::list(context).await),
-        "ingress": part(ingress::routes(context).await),
+        "ingress": part(crate::ops::list::ingress::all(context).await),
         "secrets": part(values::secrets(context).await),
         "alerts": part(alerts::list(context).await),
         "events": part(Reader::new(Filter { since_ms, ..Filter::default() }).next(context).await),

@@ -42,7 +42,7 @@ pub(super) fn check(target: &Target) -> Vec<Row> {
 
 fn rows(nodes: &[Node], rack: &Rack) -> Vec<Row> {
     let mut rows = Vec::new();
-    for node in nodes.iter().filter(|node| machine::is_machine(node)) {
+    for node in nodes.iter().filter(|node| crate::ops::list::is_machine(node)) {
         let mut add = |check, level, found, mend: &str| {
             let finding = Finding { check, level, found, mend: mend.into() };
             rows.push(Row { host: node.name.clone(), finding });

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ops::context::{Context, Target};
 use crate::ops::flocks::{self, Host, Hosts};
-use crate::ops::{input, list, machine};
+use crate::ops::{input, list};
 
 const VERSION: u32 = 1;
 const FILES: [&str; 5] = ["ca.key", "ca.pem", "operator.key", "operator.pem", "flock.json"];
@@ -114,7 +114,7 @@ async fn complete(context: &Context, dir: &Path, old: Hosts) -> Result<()> {
     let mut hosts = Hosts::default();
     // The list is of the nodes that `quelea up` manages, and those have no init of Quelea's.
     let nodes = list::nodes(context).await?.nodes.into_iter();
-    for node in nodes.filter(|node| !machine::is_machine(node) && node.phase.is_empty()) {
+    for node in nodes.filter(|node| !crate::ops::list::is_machine(node) && node.phase.is_empty()) {
         let Ok(api) = node.api.parse::<std::net::SocketAddr>() else { continue };
         let (name, address) = (node.name, api.ip());
         let known = old.nodes.iter().find(|it| it.name == name && it.address == address).cloned();

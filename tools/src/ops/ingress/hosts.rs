@@ -1,9 +1,9 @@
 //! The owners of host names, and sharing a name with other namespaces.
 
+use crate::ops::app::host_owners::owner;
 use anyhow::{Result, bail, ensure};
-use client::{Error, ErrorCode, escape, routes};
-use compact::{BTreeMap, BTreeSet};
-use records::{HostShares, Key, Submission};
+use client::{Error, ErrorCode};
+use records::{HostShares, Key};
 use serde::Serialize;
 
 use crate::ops::context::Context;
@@ -16,25 +16,6 @@ pub struct HostName {
     pub host: String,
     pub owner: String,
     pub shared_with: Vec<String>,
-}
-
-async fn owner(context: &Context, host: &str) -> Result<Option<String>, Error> {
-    context.endpoint.get(&routes::host_owner(escape(host))).await
-}
-
-/// The [`Submission::host_owners`] of an app's next version. A free name becomes its namespace's.
-pub async fn owners_for(context: &Context, app: &Submission) -> Result<BTreeMap<String, String>> {
-    let Some(spec) = app.spec().ok().filter(|_| !app.stopped && !context.is_restoring) else {
-        return Ok(app.host_owners.clone());
-    };
-    let mut owners = BTreeMap::new();
-    for host in BTreeSet::from_iter(spec.webs().flat_map(|web| web.hosts.clone())) {
-        match owner(context, &host).await {
-            Err(Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => break,
-            owner => owners.insert(host, owner?.unwrap_or_else(|| app.namespace.clone())),
-        };
-    }
-    Ok(owners)
 }
 
 /// Lets namespaces publish paths of a host name, or ends their routes on it.

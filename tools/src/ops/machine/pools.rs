@@ -1,7 +1,7 @@
 //! Lists pools, and moves one with its volumes to another node.
 
 use anyhow::{Context as _, Result, ensure};
-use client::types::{Node, OrderResponse, Pool, Volume};
+use client::types::{OrderResponse, Pool, Volume};
 use serde::Serialize;
 use setup::order::{Action, DiskKey, PoolAction, PoolPlace};
 
@@ -26,14 +26,9 @@ pub async fn list(context: &Context, only: Option<&str>) -> Result<Vec<NodePool>
         .collect())
 }
 
-#[must_use]
-pub fn has_offline(node: &Node) -> bool {
-    node.condition_details.iter().any(|it| it.reason == "PoolOffline")
-}
-
 /// Fails if a drain had to leave volumes behind because their pool is offline.
 pub async fn check_drained(context: &Context, node: &str) -> Result<()> {
-    if has_offline(&crate::ops::node::get(context, node).await?) {
+    if crate::ops::list::has_offline_pool(&crate::ops::node::get(context, node).await?) {
         let offline =
             list(context, Some(node)).await?.into_iter().filter(|it| !it.pool.is_usable());
         let left = Vec::from_iter(offline.flat_map(|it| it.pool.volumes)).join(", ");

@@ -17,7 +17,7 @@ use crate::ops::specs::ValueChange;
 use crate::ops::values;
 
 /// The names of these configs begin with it.
-pub const PREFIX: &str = "quelea-revision-";
+pub const PREFIX: &str = records::Internal::Revision.name();
 /// The oldest revision is overwritten. Its apps' histories still show it.
 const REVISIONS_MAX: u64 = 20;
 const MESSAGE_BYTES_MAX: usize = 200;
@@ -98,7 +98,7 @@ async fn records(context: &Context, namespace: &str) -> Result<Vec<Record>> {
 /// Deletes the revisions of a namespace that has no apps left.
 pub async fn prune(context: &Context, namespace: &str) -> Result<()> {
     let mut records = records(context, namespace).await?;
-    let requests = Key::Config(namespace, values::REQUESTS).to_string();
+    let requests = Key::Config(namespace, records::Internal::Requests.name()).to_string();
     records.extend(context.record(&requests).await?.filter(|record| !record.is_tombstone()));
     if !records.is_empty() && stack::members(context, [namespace].into()).await?.is_empty() {
         for last in &records {

@@ -29,13 +29,11 @@ use serde::Serialize;
 use self::volumes::Volumes;
 use super::all_ready;
 use super::apps::Apps;
-use crate::ops::app::losses;
 use crate::ops::app::submit::submit;
 use crate::ops::backup::repository::{self, Options, Repository};
 use crate::ops::backup::schedule;
 use crate::ops::context::Context;
 use crate::ops::image::upload::send_missing;
-use crate::ops::release::revisions;
 use crate::ops::values;
 use crate::ops::volumes::{from_backup, named};
 
@@ -176,7 +174,7 @@ async fn adapt(
         apps.skip_failed_job(name, &previous)?;
     }
     apps.merge_revisions();
-    records.retain(|it| !matches!(Key::parse(&it.key), Some(Key::Config(_, name)) if name.starts_with(revisions::PREFIX) || name == losses::CONFIG));
+    records.retain(|it| records::Internal::of_key(&it.key).is_none_or(|it| it.is_recovered()));
     context.note("the internal CA (`quelea ingress ca`) and the operators' keys are new, and no earlier versions of the apps come back");
     if is_drill {
         let (classes, mut isolation) = (held(context, "y/").await?, drill::Isolation::default());

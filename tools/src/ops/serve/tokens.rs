@@ -16,7 +16,9 @@ use super::problem::{Problem, unauthorized};
 use super::random_secret;
 use crate::ops::context::Context;
 use crate::ops::failure::{Code, failure, missing};
-use crate::ops::values::{self, TOKEN_PREFIX as PREFIX};
+use crate::ops::values;
+
+const PREFIX: &str = records::Internal::Token.name();
 
 /// A token is `qt_ROLE_NAME_SECRET`. Names have no underscore.
 const TEXT_PREFIX: &str = "qt_";

@@ -10,7 +10,7 @@ use compose::{Conversion, Note, Request, Source, SourceObject, Weight};
 use super::NO_PROJECT;
 use super::disk::Disk;
 use crate::ops::report::Reporter;
-use crate::ops::sync::Checkout;
+use crate::ops::specs::checkout::Checkout;
 use crate::text::hanging;
 
 /// The default files of `docker compose`.

@@ -113,7 +113,8 @@ impl Follower {
             let namespace = &release.namespace;
             let project = self.project.get_or_insert_with(|| namespace.clone());
             ensure!(namespace == project, "its apps are in {namespace}, not in {project}");
-            release.input.message = format!("{} {}", git::short(&commit.id), commit.subject);
+            release.input.message =
+                format!("{} {}", super::status::short(&commit.id), commit.subject);
             Ok(release)
         });
         release.map_err(|error| refused(&commit.id, &error))
@@ -222,11 +223,14 @@ fn failure_of(outcomes: &[Outcome]) -> Option<(String, bool)> {
 
 fn refused(commit: &str, error: &anyhow::Error) -> Verdict {
     let advice = "push a fix; sync forces nothing, so deploy an intended hazard with `quelea run`";
-    (State::Refused, format!("commit {} is refused: {error:#}\n{advice}", git::short(commit)))
+    (
+        State::Refused,
+        format!("commit {} is refused: {error:#}\n{advice}", super::status::short(commit)),
+    )
 }
 
 fn lacks_right(Status { commit, .. }: &Status, secrets: &[String]) -> Verdict {
-    let (commit, secrets) = (git::short(commit), secrets.join(", "));
+    let (commit, secrets) = (super::status::short(commit), secrets.join(", "));
     let problem = format!(
         "commit {commit} is refused: without the grant `secret`, this key can neither compare nor \
          replace its secrets ({secrets})\nadd that verb with `quelea flock operator grant`, or keep \
@@ -246,11 +250,14 @@ fn restoring(Status { project, .. }: &Status, apps: &[String]) -> Verdict {
 
 fn failed(Status { project, commit, .. }: &Status, error: &str) -> Verdict {
     let advice = format!("push a fix, or run `quelea sync retry {project}`");
-    (State::Failed, format!("commit {} has failed: {error}\n{advice}", git::short(commit)))
+    (
+        State::Failed,
+        format!("commit {} has failed: {error}\n{advice}", super::status::short(commit)),
+    )
 }
 
 fn drifted(Status { project, commit, .. }: &Status, differences: &[String]) -> Verdict {
-    let (commit, differences) = (git::short(commit), differences.join("; "));
+    let (commit, differences) = (super::status::short(commit), differences.join("; "));
     let advice = format!("commit the change, or undo it with `quelea sync retry {project}`");
     (State::Drifted, format!("{project} has drifted from commit {commit}: {differences}\n{advice}"))
 }

@@ -45,11 +45,6 @@ pub(super) struct Commit {
     _workspace: Workspace,
 }
 
-/// The abbreviation of a commit's id.
-pub(super) fn short(id: &str) -> &str {
-    id.get(..10).unwrap_or(id)
-}
-
 /// `SCHEME://AUTHORITY` of an HTTP URL.
 pub(super) fn http_server(url: &str) -> Option<String> {
     let (scheme, rest) = url.split_once("://")?;

@@ -8,10 +8,11 @@ use compact::BTreeMap;
 use compose::Files as _;
 use ring::hmac;
 
-use super::{Checkout, Settings, status};
+use super::{Settings, status};
 use crate::ops::deploy::content;
 use crate::ops::input;
 use crate::ops::report::Reporter;
+use crate::ops::specs::checkout::Checkout;
 use crate::ops::specs::foreign::{self, ComposeOptions};
 use crate::ops::specs::{self, Change, Input};
 use crate::ops::volumes::archive::LocalFiles;

@@ -279,7 +279,7 @@ async fn destination(
         let old = nodes.nodes.iter().find(|it| super::is_up(it) && lost_on == [&*it.name]);
         // Its node may have lost the only disk that suits the volumes.
         if let Some(app) = newest_submission(context, &target.namespace, &target.app).await?
-            && (old.is_none_or(crate::ops::machine::pools::has_offline)
+            && (old.is_none_or(crate::ops::list::has_offline_pool)
                 || app.spec().is_ok_and(|it| it.local_class().is_some()))
             && let Some(node) = super::placement::node_for_replica(context, &app, &found).await?
         {

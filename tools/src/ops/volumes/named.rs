@@ -1,10 +1,8 @@
 //! Lists, places and creates named volumes (ADR 024). The steps are in [`volume_steps::command`].
 
-use anyhow::{Error, Result, bail};
-use client::types::{
-    CreateVolume, NamedVolume, PlaceVolumes, PlannedApp, VolumeEpoch, VolumeLocation,
-};
-use client::{Endpoint, ErrorCode, escape, routes};
+pub use crate::ops::volume_api::{code_of, create_on, find, list, owner_of, place};
+use anyhow::{Error, Result};
+use client::types::{NamedVolume, PlannedApp};
 use sched::Owner;
 use volume_steps::command;
 pub use volume_steps::command::{
@@ -14,21 +12,6 @@ pub use volume_steps::command::{
 use super::{classes, network};
 use crate::ops::context::Context;
 use crate::text;
-
-/// Returns the named volumes that the operator may read, without deleted ones.
-pub async fn list(context: &Context) -> Result<Vec<NamedVolume>> {
-    match context.endpoint.get(&routes::named_volumes()).await {
-        // An older node has no named volumes.
-        Err(client::Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => Ok(Vec::new()),
-        answer => Ok(answer?),
-    }
-}
-
-/// The identity of a listed volume.
-#[must_use]
-pub fn owner_of(volume: &NamedVolume) -> Owner {
-    Owner::named(&volume.namespace, &volume.name)
-}
 
 /// The apps that mount a listed volume, as `[NAMESPACE/]APP`.
 #[must_use]
@@ -54,24 +37,8 @@ pub async fn await_holder(context: &Context, owner: &Owner) -> Result<()> {
     }
 }
 
-/// Returns one volume of [`list`].
-pub async fn find(context: &Context, owner: &Owner) -> Result<Option<NamedVolume>> {
-    Ok(list(context).await?.into_iter().find(|volume| owner_of(volume) == *owner))
-}
-
 pub(super) fn not_found(owner: &Owner) -> Error {
     command::Error::NotFound(owner.clone()).into()
-}
-
-/// Asks where volumes are, or should be created.
-pub async fn place(context: &Context, wanted: &PlaceVolumes) -> Result<Vec<VolumeLocation>> {
-    match context.endpoint.post(&routes::place_volumes(), wanted).await {
-        Err(client::Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => bail!(
-            "the node at {} is too old for named volumes; upgrade all nodes first",
-            context.endpoint
-        ),
-        answer => Ok(answer?),
-    }
 }
 
 /// As [`command::ensure`], also for volumes of storage classes.
@@ -103,23 +70,4 @@ async fn resolve_classes(context: &Context, requests: &[Request]) -> Result<Vec<
         }
     }
     Ok(requests)
-}
-
-/// Has one node create a volume, and returns the epoch to sign.
-pub(super) async fn create_on(
-    endpoint: &Endpoint,
-    owner: &Owner,
-    create: &CreateVolume,
-) -> Result<u64> {
-    let path = routes::create_volume(escape(&owner.namespace), escape(&owner.app));
-    let answer: VolumeEpoch = endpoint.post(&path, create).await?;
-    Ok(answer.epoch)
-}
-
-/// The code with which a node refused a request.
-pub(in crate::ops) fn code_of(error: &Error) -> Option<ErrorCode> {
-    match error.downcast_ref() {
-        Some(client::Error::Refused { code, .. }) => Some(*code),
-        _ => None,
-    }
 }

@@ -16,7 +16,7 @@ use crate::ops::context::Context;
 use crate::ops::values;
 
 /// Begins the names of these configs.
-pub const PREFIX: &str = "quelea-source-";
+pub const PREFIX: &str = records::Internal::Source.name();
 /// Stands for the value of a secret that this operator cannot read.
 pub(super) const SEALED: &[u8] = b"quelea-sealed:value";
 

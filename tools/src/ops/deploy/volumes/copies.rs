@@ -21,7 +21,7 @@ use crate::ops::volumes::target::OneVolume;
 use crate::ops::volumes::{current, named};
 
 /// Begins the names of the configs that hold receipts.
-pub const PREFIX: &str = "quelea-copy-";
+const PREFIX: &str = records::Internal::Receipt.name();
 
 #[derive(Default, Deserialize, Serialize)]
 struct Receipt {

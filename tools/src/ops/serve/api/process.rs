@@ -19,9 +19,9 @@ use super::task::{Order, Report, Task, WRITES};
 use super::upload::RawUpload;
 use crate::ops::serve::limits::Limits;
 use crate::ops::serve::problem::{Problem, Reason};
+use crate::ops::serve::sys::{NO_MEMORY_CODE, exit_without_memory};
 use crate::ops::serve::worker::exhausted;
 use crate::ops::workspace::Workspace;
-use crate::sys::{NO_MEMORY_CODE, exit_without_memory};
 
 /// `quelea` is an upload's process if it is started under this name.
 pub const PROGRAM_NAME: &str = "quelea-upload";

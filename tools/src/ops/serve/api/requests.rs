@@ -10,7 +10,8 @@ use super::call::Call;
 use super::status::Subject;
 use crate::ops::app::stack;
 use crate::ops::serve::problem::{Problem, Reason};
-use crate::ops::values::REQUESTS as CONFIG;
+
+const CONFIG: &str = records::Internal::Requests.name();
 
 /// Older ones are forgotten.
 const REQUESTS_MAX: usize = 100;

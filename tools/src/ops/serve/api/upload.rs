@@ -17,9 +17,9 @@ use super::route::Body;
 use super::transcript::Transcript;
 use crate::ops::failure::Code;
 use crate::ops::serve::problem::{Problem, Reason, bad_request};
+use crate::ops::specs::checkout::Checkout;
 use crate::ops::specs::foreign::ComposeOptions;
 use crate::ops::specs::{self, Input};
-use crate::ops::sync::Checkout;
 use crate::ops::workspace::Workspace;
 
 const FILES_MAX: usize = 1000;

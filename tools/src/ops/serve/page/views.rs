@@ -24,7 +24,7 @@ use crate::ops::project::Project;
 use crate::ops::serve::auth::Caller;
 use crate::ops::serve::problem::Problem;
 use crate::ops::volumes::{self, from_backup, target};
-use crate::ops::{image, ingress, list, sync, values};
+use crate::ops::{image, list, sync, values};
 use crate::text::actor;
 
 /// The page gets this many of the latest events or log lines.
@@ -154,7 +154,7 @@ async fn read(context: &Context, caller: &Caller, view: View, of: Parameters) ->
             let named = volumes::named::list(context).await?;
             json!({ "copies": rows, "named": named, "backups": backups, "silent": silent })
         }
-        View::Hosts => json!(ingress::routes(context).await?),
+        View::Hosts => json!(crate::ops::list::ingress::all(context).await?),
         View::Images => json!(image::list(context).await?),
         View::Values => {
             let (secrets, configs) =

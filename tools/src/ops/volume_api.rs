@@ -14,8 +14,10 @@ use sched::Owner;
 use tokio::task::JoinSet;
 use volume_steps::{Clock, command};
 
-use super::{named, on_node, path};
 use crate::ops::context::Context;
+use anyhow::bail;
+use client::Endpoint;
+use client::types::{Volume, VolumeEpoch};
 
 impl Clock for Context {
     fn now(&self) -> Instant {
@@ -35,7 +37,7 @@ impl command::Api for Context {
     type Error = Error;
 
     fn code_of(error: &Error) -> Option<ErrorCode> {
-        named::code_of(error)
+        code_of(error)
     }
 
     fn explain(cause: Error, consequence: command::Error) -> Error {
@@ -72,15 +74,15 @@ impl command::Api for Context {
     }
 
     async fn volume(&self, owner: &Owner) -> Result<Option<NamedVolume>> {
-        named::find(self, owner).await
+        find(self, owner).await
     }
 
     async fn files_of(&self, owner: &Owner) -> Result<FilesOf> {
-        super::files_of(self, owner).await
+        files_of(self, owner).await
     }
 
     async fn place(&self, wanted: &PlaceVolumes) -> Result<Vec<VolumeLocation>> {
-        named::place(self, wanted).await
+        place(self, wanted).await
     }
 
     async fn create(
@@ -91,8 +93,7 @@ impl command::Api for Context {
         let mut creations = JoinSet::new();
         for (at, (node, owner, create)) in volumes.into_iter().enumerate() {
             let endpoint = self.way_to(&nodes.answered_by, &node)?;
-            creations
-                .spawn(async move { (at, named::create_on(&endpoint, &owner, &create).await) });
+            creations.spawn(async move { (at, create_on(&endpoint, &owner, &create).await) });
         }
         let mut results = creations.join_all().await;
         results.sort_by_key(|(at, _)| *at);
@@ -101,7 +102,7 @@ impl command::Api for Context {
 
     async fn has_retained(&self, owner: &Owner) -> Result<bool> {
         let found = on_node(&self.endpoint).await?;
-        Ok(found.iter().any(|volume| super::owner(volume) == *owner && volume.kept.is_some()))
+        Ok(found.iter().any(|volume| self::owner(volume) == *owner && volume.kept.is_some()))
     }
 
     async fn restore(&self, owner: &Owner, source: &RestoreFiles) -> Result<u64> {
@@ -118,4 +119,69 @@ impl command::Api for Context {
         let route = format!("{}?now={now}", path(routes::delete_volume, owner));
         Ok(self.endpoint.json(Method::DELETE, &route, client::empty()).await?)
     }
+}
+
+/// Returns the named volumes that the operator may read, without deleted ones.
+pub async fn list(context: &Context) -> Result<Vec<NamedVolume>> {
+    match context.endpoint.get(&routes::named_volumes()).await {
+        // An older node has no named volumes.
+        Err(client::Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => Ok(Vec::new()),
+        answer => Ok(answer?),
+    }
+}
+
+/// The identity of a listed volume.
+#[must_use]
+pub fn owner_of(volume: &NamedVolume) -> Owner {
+    Owner::named(&volume.namespace, &volume.name)
+}
+
+/// Returns one volume of [`list`].
+pub async fn find(context: &Context, owner: &Owner) -> Result<Option<NamedVolume>> {
+    Ok(list(context).await?.into_iter().find(|volume| owner_of(volume) == *owner))
+}
+
+/// Asks where volumes are, or should be created.
+pub async fn place(context: &Context, wanted: &PlaceVolumes) -> Result<Vec<VolumeLocation>> {
+    match context.endpoint.post(&routes::place_volumes(), wanted).await {
+        Err(client::Error::Refused { code: ErrorCode::NoSuchRoute, .. }) => bail!(
+            "the node at {} is too old for named volumes; upgrade all nodes first",
+            context.endpoint
+        ),
+        answer => Ok(answer?),
+    }
+}
+
+/// Has one node create a volume, and returns the epoch to sign.
+pub async fn create_on(endpoint: &Endpoint, owner: &Owner, create: &CreateVolume) -> Result<u64> {
+    let path = routes::create_volume(escape(&owner.namespace), escape(&owner.app));
+    let answer: VolumeEpoch = endpoint.post(&path, create).await?;
+    Ok(answer.epoch)
+}
+
+/// The code with which a node refused a request.
+pub fn code_of(error: &Error) -> Option<ErrorCode> {
+    match error.downcast_ref() {
+        Some(client::Error::Refused { code, .. }) => Some(*code),
+        _ => None,
+    }
+}
+
+/// The replica or named volume that listed data belongs to.
+pub fn owner(volume: &Volume) -> Owner {
+    Owner::replica(&volume.namespace, &volume.app, volume.slot)
+}
+
+/// Returns the path of one of the volume routes.
+pub fn path(route: fn(String, String, u32) -> String, owner: &Owner) -> String {
+    route(escape(&owner.namespace), escape(&owner.app), owner.slot)
+}
+
+/// Returns the nodes that announce an owner's data, dead ones too.
+pub async fn files_of(context: &Context, owner: &Owner) -> Result<FilesOf> {
+    Ok(context.endpoint.get(&path(routes::volume, owner)).await?)
+}
+
+pub async fn on_node(endpoint: &Endpoint) -> Result<Vec<Volume>> {
+    Ok(endpoint.get(&routes::volumes()).await?)
 }

@@ -5,15 +5,33 @@ use anyhow::{Context as _, Result};
 use gossip::Record;
 use records::{ConfigObject, Key};
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
-use super::Origin;
 use crate::ops::context::Context;
 use crate::ops::failure::missing;
 
 /// The config's name.
-pub(super) const CONFIG: &str = "quelea-sync";
+pub const CONFIG: &str = records::Internal::Sync.name();
 /// A release whose deployment was cut short this often counts as failed.
 const ATTEMPTS_MAX: u32 = 3;
+
+/// Where a project's files are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Origin {
+    pub url: String,
+    /// A branch or a tag; `None` for the repository's default branch.
+    pub branch: Option<String>,
+    /// Files and directories, relative to the repository's root.
+    pub paths: Vec<String>,
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.url, self.paths.join(" "))?;
+        self.branch.iter().try_for_each(|branch| write!(f, " ({branch})"))
+    }
+}
 
 /// The result of the last pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +57,7 @@ pub enum State {
 /// A deployment that has begun and not succeeded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Attempt {
+pub struct Attempt {
     digest: String,
     count: u32,
     error: String,
@@ -68,7 +86,7 @@ pub struct Status {
 
 /// What a pass does with the newest commit.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
     Deploy,
     /// It is deployed; look for drift.
     Compare,
@@ -78,7 +96,7 @@ pub(super) enum Step {
 
 impl Status {
     /// `digest` is that of the release in [`Status::commit`].
-    pub(super) fn step(&self, digest: &str) -> Step {
+    pub fn step(&self, digest: &str) -> Step {
         match &self.attempt {
             Some(it) if it.digest == digest && it.count >= ATTEMPTS_MAX => {
                 Step::Hold(it.error.clone())
@@ -89,7 +107,7 @@ impl Status {
     }
 
     /// Counts an attempt beforehand, since the follower may die in it.
-    pub(super) fn begin(&mut self, digest: &str) {
+    pub fn begin(&mut self, digest: &str) {
         let before = self.attempt.take().filter(|attempt| attempt.digest == digest);
         let count = before.map_or(0, |attempt| attempt.count) + 1;
         let error = format!("its deployment was interrupted {count} times");
@@ -98,14 +116,14 @@ impl Status {
     }
 
     /// Ends an attempt. After a final error there is no other one.
-    pub(super) fn fail(&mut self, error: String, is_final: bool) {
+    pub fn fail(&mut self, error: String, is_final: bool) {
         if let Some(attempt) = &mut self.attempt {
             attempt.error = error;
             attempt.count = if is_final { ATTEMPTS_MAX } else { attempt.count };
         }
     }
 
-    pub(super) fn succeed(&mut self, digest: &str, now_ms: u64) {
+    pub fn succeed(&mut self, digest: &str, now_ms: u64) {
         (self.deployed, self.deployed_ms) = (self.commit.clone(), now_ms);
         (self.digest, self.attempt) = (digest.to_owned(), None);
     }
@@ -113,7 +131,7 @@ impl Status {
     /// The abbreviation of [`Status::deployed`].
     #[must_use]
     pub fn deployed_short(&self) -> &str {
-        super::git::short(&self.deployed)
+        short(&self.deployed)
     }
 
     fn decode(record: &Record) -> Option<Self> {
@@ -126,7 +144,7 @@ impl Status {
         Ok(context.record(&key(project)).await?.as_ref().and_then(Self::decode))
     }
 
-    pub(super) async fn save(&self, context: &Context) -> Result<()> {
+    pub async fn save(&self, context: &Context) -> Result<()> {
         let key = key(&self.project);
         let body = ConfigObject { bytes: serde_json::to_vec_pretty(self)? }.to_body();
         let last = context.record(&key).await?;
@@ -147,11 +165,11 @@ pub(in crate::ops) async fn note_deletion(context: &Context, project: &str) -> R
     }
 }
 
-pub(super) fn key(project: &str) -> String {
+pub fn key(project: &str) -> String {
     Key::Config(project, CONFIG).to_string()
 }
 
-pub(super) fn not_followed(project: &str) -> anyhow::Error {
+pub fn not_followed(project: &str) -> anyhow::Error {
     missing(format!("the project {project} is not deployed from Git; see `quelea sync ls`"))
 }
 
@@ -167,6 +185,11 @@ pub async fn retry(context: &Context, project: &str) -> Result<Status> {
     status.attempt = Some(Attempt::default());
     status.save(context).await?;
     Ok(status)
+}
+
+/// The abbreviation of a commit's id.
+pub fn short(id: &str) -> &str {
+    id.get(..10).unwrap_or(id)
 }
 
 #[cfg(test)]

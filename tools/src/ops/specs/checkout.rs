@@ -18,7 +18,7 @@ use crate::ops::specs::Change;
 pub struct Checkout {
     /// Absolute, and without symbolic links.
     pub(in crate::ops) root: PathBuf,
-    pub(super) variables: BTreeMap<String, String>,
+    pub variables: BTreeMap<String, String>,
 }
 
 impl fmt::Debug for Checkout {
@@ -52,7 +52,7 @@ impl Checkout {
     }
 
     /// Follows the links of a path. It is `PermissionDenied` if it begins or ends outside.
-    pub(super) fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+    pub fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         let target = path.starts_with(&self.root).then(|| path.canonicalize()).transpose()?;
         target.filter(|target| target.starts_with(&self.root)).ok_or_else(|| {
             io::Error::new(io::ErrorKind::PermissionDenied, "the path leads outside the repository")
