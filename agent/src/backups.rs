@@ -7,14 +7,12 @@
 pub(crate) mod dumps;
 mod error;
 mod flock;
-pub(crate) mod handover;
 mod load;
 mod pod;
 pub(crate) mod restic;
 pub(crate) mod restore;
 mod retention;
 mod retries;
-pub(crate) mod schedule;
 mod upkeep;
 pub(crate) mod volume;
 
@@ -30,7 +28,7 @@ pub(crate) use self::error::BackupError;
 pub(crate) use self::pod::Turns;
 use self::restic::{Repository, Restic, Summary};
 use crate::error::ApiError;
-use crate::node::backups::{self, Item};
+use crate::node::backups::{self, Item, handover, schedule};
 use crate::node::command::{Report, WriteBackupStatus};
 use crate::node::{Cluster, Outbox, Volumes, duty};
 use crate::state::ServerState;

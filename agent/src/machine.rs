@@ -1,6 +1,5 @@
-//! What the agent does on a machine that Quelea boots: its keys and installed kernel before the
-//! node starts, operators' orders for its disks, its network and hardware, and network boot for its
-//! peers.
+//! What the agent does on a machine that Quelea boots: operators' orders for its disks, its network
+//! and hardware, and network boot for its peers.
 //!
 //! On any other machine none of this runs. What blocks on disks runs on threads of its own, one
 //! task at a time.
@@ -13,24 +12,22 @@ pub(crate) mod network;
 pub(crate) mod orders;
 pub mod peer_server;
 pub mod rescue;
-pub(crate) mod start;
-pub mod unlock;
 pub(crate) mod watch;
 
+use crate::node::rack_file::own_settings;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bootdisk::Slot;
 use client::ErrorCode;
-use netboot::serve::{Mac, Rack, rack};
+use netboot::serve::{Rack, rack};
 use setup::boot_facts::{self, Boot};
 use tasks::Trigger;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::boxed;
 use crate::error::ApiError;
-use crate::node::BootReport;
 
 /// What the API and the monitor share of the machine.
 #[derive(Default)]
@@ -105,24 +102,9 @@ impl MachineState {
     }
 }
 
-/// This machine's entry of a `rack.toml`.
-fn own_settings(rack: &Rack, node: &str) -> Option<rack::Machine> {
-    let ports = hardware::ports::all(health::SYS.as_ref(), "");
-    rack.settings_of(
-        node,
-        &Vec::from_iter(ports.iter().filter_map(|it| it.mac.parse::<Mac>().ok())),
-    )
-}
-
 /// The settings that a `rack.toml` has for this machine's network; `None` if it is invalid.
 pub(crate) fn wanted_network(rack: &str, node: &str) -> Option<String> {
     Some(own_settings(&Rack::parse(rack).ok()?, node)?.network.to_text())
-}
-
-/// The node settings that the `rack.toml` in a directory has for this machine.
-pub(crate) fn rack_settings(dir: &Path, node: &str) -> [setup::settings::Values; 2] {
-    let rack = Rack::parse(&boot_facts::read(&dir.join(rack::FILE))).ok();
-    rack.and_then(|rack| own_settings(&rack, node)).map(|it| it.settings).unwrap_or_default()
 }
 
 /// Whether this machine's network, disks or settings would follow a change of its `rack.toml`.
@@ -131,19 +113,6 @@ pub(crate) fn changes_machine(old: &str, new: &Rack, node: &str) -> bool {
         own_settings(rack, node).map(|it| (it.network.to_text(), it.install, it.settings, it.pools))
     };
     effect(&Rack::parse(old).unwrap_or_default()) != effect(new)
-}
-
-/// What a node publishes of its machine before the monitor has run. `dir` is its `/etc/quelea`.
-pub(crate) fn first_report(dir: Option<&Path>) -> BootReport {
-    let Some(dir) = dir else { return BootReport::default() };
-    let table = Rack::parse(&boot_facts::read(&dir.join(rack::FILE))).unwrap_or_default().switches;
-    let switches = cabling::remembered(dir);
-    BootReport {
-        tries_network: dir.join(abi::network::TRIAL_FILE).exists(),
-        rack: cabling::rack(&table, &switches),
-        switches,
-        ..BootReport::default()
-    }
 }
 
 /// The pools that `rack.toml` has for this machine.

@@ -99,7 +99,7 @@ fn main() -> ExitCode {
         return code(i32::from(saved.inspect_err(|error| eprintln!("quelead: {error}")).is_err()));
     }
     if all.first().is_some_and(|name| name == initd::machine::disk::encrypted::UNLOCKER) {
-        return finish(agent::machine::unlock::run().map(|()| String::new()));
+        return finish(agent::stranger::unlock::run().map(|()| String::new()));
     }
     // `modprobe`, `poweroff`, `reboot`: by the name it is called by.
     if let Some(status) = initd::machine::personality(all.iter().map(OsString::as_os_str)) {

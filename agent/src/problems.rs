@@ -1,5 +1,6 @@
 //! Finds the flock's problems, from which alerts are made.
 
+use crate::node::why::{LIMITS_MAX, PATHS_MAX};
 use std::sync::PoisonError;
 
 use client::types::{Alert, App, IngressRoute, Only};
@@ -20,10 +21,6 @@ use crate::node::{Cluster, Services, UsedVolume, duty, limits, metrics, path_con
 use crate::state::ServerState;
 
 const CERTIFICATE_DAYS: u64 = 7;
-/// The reached limits that one alert or `quelea why` lists.
-const LIMITS_MAX: usize = 6;
-/// The broken paths that one alert lists.
-const PATHS_MAX: usize = 4;
 /// The conditions that raise [`TASK`].
 pub(crate) const TASK_CONDITIONS: &[ConditionReason] =
     &[ConditionReason::TaskFailing, ConditionReason::TaskStuck];
@@ -144,24 +141,6 @@ pub(crate) async fn observe(
     let read =
         move |cluster: &Cluster, services: &Services| view(cluster, services, problems, open);
     Ok((shared.core.read(read).await?, details))
-}
-
-/// Lines for `quelea why` about failed runs, reached limits, and closed ports of an app's nodes.
-pub(crate) fn of_app(cluster: &Cluster, namespace: &str, app: &str) -> Vec<String> {
-    let pods = || cluster.sched.claims_of(namespace, app, None);
-    let mut lines =
-        Vec::from_iter(cluster.sched.run_problem(namespace, app, cluster.clock.wall_ms()));
-    if !lines.is_empty() {
-        let failed = pods().filter(|pod| pod.state == sched::ClaimState::Broken);
-        lines.extend(failed.map(|pod| format!("  on {}: {}", pod.node, pod.reason)));
-    }
-    let paths = cluster.sched.broken_paths().iter();
-    let paths = paths.filter(|path| pods().any(|pod| path.peer_of(&pod.node).is_some()));
-    lines.extend(paths.take(PATHS_MAX).map(|path| path_condition(path, cluster).to_string()));
-    let name = format!("{namespace}/{app}");
-    let reached = limits::reached(cluster).into_iter().filter(|it| it.app == Some(&name));
-    lines.extend(reached.take(LIMITS_MAX).map(|it| it.to_string()));
-    lines
 }
 
 fn app_problem(app: &App) -> Option<(Id, String)> {

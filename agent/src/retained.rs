@@ -1,13 +1,13 @@
 //! Measures what namespaces with a disk quota hold on this node besides the volumes in use: copies,
 //! and deleted, replaced and unused volumes. It lists the disk, so no operation has to keep count.
 
-use std::path::{Path, PathBuf};
+use crate::node::RetainedVersion;
+use std::path::Path;
 
 use compact::BTreeMap;
 use storage::disk;
 use storage::volumes::mark::{Places, Real, State};
 use storage::volumes::{self, Data, Owner};
-use tokio::sync::Mutex;
 
 use crate::boxed;
 use crate::calls::Core;
@@ -15,14 +15,8 @@ use crate::error::ApiError;
 use crate::node::command::ReportRetained;
 use crate::node::{Cluster, Error, LocalPods, Reservations, Volumes};
 
-/// A directory, since when it has its state, and whether a pod may still write to it. Retained
-/// data does not change otherwise, so each is walked once.
-type Version = (PathBuf, u64, bool);
-/// The sizes of the last measurement. The lock keeps measurements and their reports in order.
-pub(crate) type Sizes = Mutex<BTreeMap<Version, u64>>;
-
 /// The retained directories with their namespaces.
-fn directories(state: &Path, reserved: &Reservations) -> Vec<(String, Version)> {
+fn directories(state: &Path, reserved: &Reservations) -> Vec<(String, RetainedVersion)> {
     let mut found = Vec::new();
     let mut homes = volumes::list(state);
     // The agent deletes the source of a move by itself, and a drain must not use up a quota.

@@ -38,7 +38,7 @@ use crate::calls::{CALLS_MAX, Core};
 use crate::event_loop::{self, Handler as _, INIT, Inbox, SIGNALS, WAKER, signalled};
 use crate::features::{self, Storage, has};
 use crate::machine::MachineState;
-use crate::machine::start::{self, Next};
+use crate::machine_start::{self as start, Next};
 use crate::moves::{MOVERS, Mover};
 use crate::node::{
     Channels, Exit, Machine, Node, Resources, SurvivingPod, cgroup_condition, find_pods,
@@ -235,7 +235,7 @@ fn start(
         Default::default()
     } else {
         let found = find_pods(&config.run.join("pods"), cgroup.as_ref());
-        features::check_inheritance(config, &found.0)?;
+        check_inheritance(config, &found.0)?;
         make_room(&store, &found.0);
         found
     };
@@ -592,6 +592,32 @@ fn open_cgroup(
     let cgroup = if cgroups == root { cgroups.node(name) } else { cgroups.node_after(root, name) };
     let failed = || format!("cannot create this node's cgroup below {}", cgroups.root.display());
     cgroup.with_context(failed).map(Some)
+}
+
+/// Refuses to take over what this build could not look after: volumes would get no backups and
+/// replicas no votes, and an ingress would keep its old routes.
+fn check_inheritance(
+    config: &NodeConfig,
+    pods: &[crate::node::SurvivingPod],
+) -> anyhow::Result<()> {
+    let NodeConfig { state, run, .. } = config;
+    let uses_storage = || {
+        !storage::volumes::list(state).is_empty()
+            || !storage::pools::list(state).is_empty()
+            || crate::replicas::has_memberships(state)
+            || pods.iter().any(|pod| pod.checkpoint.has_network_volumes)
+    };
+    anyhow::ensure!(
+        features::has(features::Storage) || !uses_storage(),
+        "this node has volumes or pools, but this build lacks the feature `storage`; start the \
+         default build, and move or delete them first"
+    );
+    anyhow::ensure!(
+        features::has(features::Ingress) || !run.join("ingress").exists(),
+        "this node runs the ingress, but this build lacks the feature `ingress`; \
+         start the default build, or reboot the machine"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@
 //!
 //! Copies, exports, imports, backups, restores and conversions use these, and not the storage.
 
-mod error;
 mod guard;
 mod read;
 mod replace;
@@ -26,11 +25,11 @@ use records::storage_class::Protocol;
 use sched::Owner;
 use storage::volumes::mark::{Disk as _, Places, Real};
 
-pub(crate) use self::error::{Error, NoSnapshot};
 pub(crate) use self::replace::{OldFiles, staging};
 pub(crate) use self::view::{Place, View};
 use crate::calls::Core;
 use crate::error::ApiError;
+pub(crate) use crate::node::volume_error::{Error, NoSnapshot};
 use crate::node::{self, Cluster};
 
 /// A named volume of any kind, or the local volumes of a replica, as this node reaches it.

@@ -16,9 +16,9 @@ use records::{Grants, KeyRecord, Keyring, Right, Verb};
 use sched::volume::NAMED;
 use setup::host;
 
-use super::body::small_body;
 use super::files::parse_slot;
 use crate::audit::{AuditAction, DETAIL_BYTES_MAX};
+use crate::body::small_body;
 use crate::boxed;
 use crate::error::ApiError;
 use crate::node::command::ReportChange;

@@ -14,8 +14,8 @@ use sched::spec::Selector;
 use serde::Deserialize;
 
 use super::access::check_grant;
-use super::body::json_within;
 use super::volumes::named::{DEPLOYMENT_BYTES_MAX, parse_all};
+use crate::body::json_within;
 use crate::error::{Answer, ApiError};
 use crate::node::{Cluster, Releases, Services, tenancy, views};
 use crate::state::ServerState;

@@ -17,11 +17,11 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
 
 use super::access::check_grant;
-use super::body::{PIECES_MAX, json_body, streamed};
 use super::files::{Slot, owner};
 use super::volumes::lock::detached;
 use crate::backups::restic::{Repository, Restic};
 use crate::backups::{BackupError, restore, volume};
+use crate::body::{PIECES_MAX, json_body, streamed};
 use crate::boxed::{self, blocking};
 use crate::error::{Answer, ApiError};
 use crate::node::backups;

@@ -20,11 +20,11 @@ use records::{Grants, Verb};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::body::json_body;
 use super::pods::PodPath;
 use super::programs::{Streams, pump_exec, resize};
 use super::relay::upgraded;
 use crate::audit::AuditAction;
+use crate::body::json_body;
 use crate::boxed;
 use crate::calls::Core;
 use crate::debugger::{LINK_EXTENSION, Tool};

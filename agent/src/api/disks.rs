@@ -9,8 +9,8 @@ use client::types::{MachineDetail, OrderResponse, RackFile};
 use netboot::serve::{Rack, rack};
 use setup::order::{self, Order, RackOrder};
 
-use super::body::json_within;
 use crate::audit::AuditAction;
+use crate::body::json_within;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::features::{self, Storage};

@@ -14,7 +14,7 @@ use journal::peer_events;
 use records::Grants;
 use serde::Deserialize;
 
-use super::body::{json_body, small_body};
+use crate::body::{json_body, small_body};
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::monitor::courier::{self, Rejection};

@@ -17,7 +17,7 @@ use storage::volumes::mark::{self, Mark, Places, Real};
 use storage::volumes::retention::{CopySource, History};
 use storage::volumes::{self, Owner, receive};
 
-use super::body::{consume, linger, small_body};
+use crate::body::{consume, linger, small_body};
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::moves::quota_mode;

@@ -20,7 +20,7 @@ use serde::Deserialize;
 use storage::reserve;
 use tokio::sync::{mpsc, oneshot};
 
-use super::body::{next_chunk, streamed};
+use crate::body::{next_chunk, streamed};
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::command::{AddImage, MakeRoom};

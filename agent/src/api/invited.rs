@@ -14,7 +14,7 @@ use hyper::body::Bytes;
 use identity::tls::curl_pin;
 use tokio::sync::mpsc;
 
-use super::body::streamed;
+use crate::body::streamed;
 use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
 use crate::node::command::Admit;

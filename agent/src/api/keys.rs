@@ -8,7 +8,7 @@ use identity::rotation::{KeyStatus, Step, recovery_statement};
 use identity::tls::Caller;
 use ring::signature::{ED25519, UnparsedPublicKey};
 
-use super::body::small_body;
+use crate::body::small_body;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::Cluster;

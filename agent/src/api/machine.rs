@@ -1,7 +1,6 @@
 //! Nodes and machines: status, cordon and drain, power, console, adoption, upgrades.
 
 use std::io::Read as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,8 +16,8 @@ use setup::host;
 use setup::upgrade::UpgradeReceiver;
 use tokio::sync::oneshot;
 
-use super::body::{json_body, next_chunk};
 use crate::audit::AuditAction;
+use crate::body::{json_body, next_chunk};
 use crate::error::{Answer, ApiError};
 use crate::node::command::{
     AdoptMachine, EndMaintenance, RequestPower, SetAvailability, StartUpgrade,
@@ -26,10 +25,6 @@ use crate::node::command::{
 use crate::node::{Cluster, LocalPods, Machine, Network, Outbox, Services, views};
 use crate::state::ServerState;
 
-/// The most of the kernel log that is returned.
-const CONSOLE_BYTES_MAX: usize = 64 * 1024;
-/// The largest record of the kernel log (`PRINTK_MESSAGE_MAX` with its dictionary).
-const RECORD_BYTES_MAX: usize = 8192;
 /// If PID 1 has not refused a request by then, it has accepted it.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(700);
 /// An upload that sends nothing for this long is aborted.
@@ -129,7 +124,7 @@ pub(super) async fn retry(State(shared): State<ServerState>) -> Answer<types::Av
 pub(super) async fn console() -> Answer<types::Console> {
     let (sender, receiver) = oneshot::channel();
     // Reading the kernel log may take a while.
-    std::thread::spawn(move || sender.send(read_console()));
+    std::thread::spawn(move || sender.send(crate::console::read()));
     let read = receiver.await.map_err(ApiError::interrupted)?;
     read.map(Json)
         .map_err(|error| ApiError(ErrorCode::Internal, format!("cannot read /dev/kmsg: {error}")))
@@ -157,63 +152,6 @@ pub(super) async fn peer_status(
         shared.monitor.reject(peer, true);
     }
     Ok(Json(types::PeerStatus { time_ms: gossip::clock::system_ms(), key_epoch }))
-}
-
-pub(crate) fn read_console() -> std::io::Result<types::Console> {
-    let mut kmsg = std::fs::OpenOptions::new()
-        .read(true)
-        .custom_flags(nix::fcntl::OFlag::O_NONBLOCK.bits())
-        .open("/dev/kmsg")?;
-    let mut ring = Ring::default();
-    let mut record = [0; RECORD_BYTES_MAX];
-    loop {
-        match kmsg.read(&mut record) {
-            Ok(0) => break,
-            Ok(len) => ring.take(record.get(..len).unwrap_or_default()),
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => break,
-            // Records were overwritten; the next read continues with the oldest remaining one
-            // (Linux, Documentation/ABI/testing/dev-kmsg).
-            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => ring.cut = true,
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(ring.finish())
-}
-
-/// The newest lines, at most [`CONSOLE_BYTES_MAX`] bytes of them.
-#[derive(Default)]
-struct Ring {
-    lines: std::collections::VecDeque<String>,
-    bytes: usize,
-    cut: bool,
-}
-
-impl Ring {
-    /// Adds a record: `PRIORITY,SEQUENCE,MICROSECONDS,FLAGS[,…];TEXT`, followed by indented
-    /// dictionary lines.
-    fn take(&mut self, record: &[u8]) {
-        let text = String::from_utf8_lossy(record);
-        let Some((head, message)) = text.split_once(';') else { return };
-        let at_us: u64 = head.split(',').nth(2).and_then(|us| us.parse().ok()).unwrap_or(0);
-        let message = message.lines().next().unwrap_or_default();
-        let line = format!("[{:5}.{:06}] {message}\n", at_us / 1_000_000, at_us % 1_000_000);
-        self.bytes += line.len();
-        self.lines.push_back(line);
-        while self.bytes > CONSOLE_BYTES_MAX
-            && let Some(oldest) = self.lines.pop_front()
-        {
-            self.bytes -= oldest.len();
-            self.cut = true;
-        }
-    }
-
-    fn finish(self) -> types::Console {
-        types::Console {
-            text: self.lines.into_iter().collect(),
-            cut: self.cut,
-            crashes: Vec::new(),
-        }
-    }
 }
 
 pub(super) async fn adopt(
@@ -244,23 +182,4 @@ pub(super) async fn upgrade(
     let (boot, refusal) = requested?;
     await_refusal(refusal).await?;
     Ok(Json(types::UpgradeResponse { image, boot }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_console_keeps_the_newest_lines() {
-        let mut ring = Ring::default();
-        ring.take(b"6,1,1234567,-;quelea: running after 900 ms\n SUBSYSTEM=pci\n");
-        ring.take(b"no record");
-        assert_eq!(ring.lines[0], "[    1.234567] quelea: running after 900 ms\n");
-        for n in 0..2000 {
-            ring.take(format!("6,{n},{n},-;{}", "x".repeat(100)).as_bytes());
-        }
-        let console = ring.finish();
-        assert!(console.cut && console.text.len() <= CONSOLE_BYTES_MAX);
-        assert!(console.text.len() > CONSOLE_BYTES_MAX - 200 && !console.text.contains("900 ms"));
-    }
 }

@@ -7,7 +7,6 @@
 mod access;
 mod apps;
 mod backups;
-pub(crate) mod body;
 mod debug;
 mod disks;
 mod events;
@@ -42,5 +41,3 @@ mod tests;
 pub(crate) mod usage;
 mod volumes;
 mod watch;
-
-pub(crate) use machine::read_console;

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::body::json_body;
+use crate::body::json_body;
 use crate::error::{Answer, ApiError};
 use crate::node::command::ContactSeeds;
 use crate::node::{Cluster, Network, port_name};

@@ -12,7 +12,7 @@ use sched::spec::Selector;
 use tokio::sync::mpsc;
 
 use super::apps::LabelQuery;
-use super::body::streamed;
+use crate::body::streamed;
 use crate::boxed;
 use crate::error::ApiError;
 use crate::node::{Cluster, Page, views};

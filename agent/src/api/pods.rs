@@ -13,7 +13,7 @@ use pods::ended;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
-use super::body::streamed;
+use crate::body::streamed;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::command::RefreshPod;

@@ -18,9 +18,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot};
 
-use super::body::json_body;
 use super::pods::PodPath;
 use super::relay::upgraded;
+use crate::body::json_body;
 use crate::boxed;
 use crate::error::ApiError;
 use crate::node::command::{Attach, CloseStdin, Connect, Exec, ExecKill, LeasePod};

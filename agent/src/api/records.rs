@@ -15,7 +15,7 @@ use records::{Grants, Key, SUBMISSION_BYTES_MAX, Submission, Verb, chunks};
 use serde::Deserialize;
 
 use super::access::{check_grant, check_signer, check_signer_expiry};
-use super::body::small_body;
+use crate::body::small_body;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::events;

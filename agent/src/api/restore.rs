@@ -15,9 +15,9 @@ use imagefs::{BlobRef, ImageRecord};
 use storage::reserve;
 use tokio::sync::{mpsc, oneshot};
 
-use super::body::{next_chunk, small_body};
 use super::images::{blob_ref, room};
 use crate::audit::AuditAction;
+use crate::body::{next_chunk, small_body};
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::node::Images;

@@ -9,7 +9,7 @@ use records::Grants;
 use sched::rebalance::Move;
 use sched::{Failover, NamespaceStatus, RackForecast, RackLoss};
 
-use super::body::json_body;
+use crate::body::json_body;
 use crate::error::{Answer, ApiError};
 use crate::node::Cluster;
 use crate::node::command::{ForecastFailover, ForecastRacks, MovePod, PlanRebalance};

@@ -8,7 +8,7 @@ use axum::response::Json;
 use client::ErrorCode;
 use client::types::{SettingsSource, SettingsStatus};
 
-use super::body::json_body;
+use crate::body::json_body;
 use crate::error::{Answer, ApiError};
 use crate::node::settings::Inputs;
 use crate::state::ServerState;

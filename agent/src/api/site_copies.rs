@@ -14,9 +14,9 @@ use storage::volumes::mark::Places;
 use storage::volumes::retention::CopySource;
 use storage::volumes::source::Stream;
 
-use super::body::{UPLOAD_IDLE, consume, json_body, linger};
 use super::files::{Slot, owner};
 use super::volumes::lock::stream_copy;
+use crate::body::{UPLOAD_IDLE, consume, json_body, linger};
 use crate::error::{Answer, ApiError};
 use crate::state::ServerState;
 

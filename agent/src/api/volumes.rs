@@ -29,8 +29,8 @@ use storage::volumes::{self, Data, Owner, retention};
 use volume_steps::node::files;
 
 use self::lock::{detached, replace};
-use super::body::json_body;
 use super::files::{Slot, owner};
+use crate::body::json_body;
 use crate::boxed::{self, blocking};
 use crate::error::{Answer, ApiError};
 use crate::node::command::{MoveFiles, ReleaseFiles, UnlockFiles};

@@ -12,7 +12,7 @@ use records::Grants;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
-use super::body::streamed;
+use crate::body::streamed;
 use crate::boxed;
 use crate::error::ApiError;
 use crate::node::command::Watch;

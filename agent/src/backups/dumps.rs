@@ -1,6 +1,7 @@
 //! Whether the last dump command of a replicated or network volume has succeeded. Such a volume has
 //! no mark, and any node may read it next, so the node that runs the command tells the flock.
 
+use crate::node::backups::dumps::{key, last};
 use records::backup::{self, BackupStatus};
 use sched::Owner;
 
@@ -8,20 +9,6 @@ use crate::calls::Core;
 use crate::error::ApiError;
 use crate::node::command::WriteBackupStatus;
 use crate::node::{Cluster, backups};
-
-/// The key of a node's status of an item's dumps. It names no repository, so it is no backup's.
-pub(crate) fn key(node: &str, item: &str) -> String {
-    backup::status_key(node, &format!("dump of {item}"))
-}
-
-/// The status of the last command on any node. It is `running` unless that has succeeded.
-pub(crate) fn last(cluster: &Cluster, owner: &Owner) -> Option<BackupStatus> {
-    let item = backup::item_of(owner);
-    let of = |node: &String| {
-        BackupStatus::decode(cluster.gossip().get(&key(node, &item))?.body.as_deref()?).ok()
-    };
-    cluster.nodes.keys().filter_map(of).max_by_key(|status| status.attempt_ms)
-}
 
 /// Records that the command begins, or that it has succeeded.
 pub(crate) async fn note(core: &Core, owner: &Owner, running: bool) -> Result<(), ApiError> {

@@ -10,10 +10,10 @@ use sched::Owner;
 use storage::volumes::retention::History;
 use storage::volumes::slots::SlotError;
 
+use super::BackupError;
 use super::load::Load;
 use super::pod::bind;
 use super::restic::{Label, Repository, Restic, Summary};
-use super::{BackupError, dumps};
 use crate::boxed::blocking;
 use crate::moves::Mover;
 use crate::node::{self, Cluster, LocalPods, Volumes, Writers, backups};
@@ -127,7 +127,7 @@ pub(crate) async fn history(
         let (_, record) = cluster.sched.named_volumes().find(|(own, _)| **own == owner)?;
         let history = History::of_record(record);
         // Earlier releases tell only of the dumps of their own backups.
-        let is_unfinished = dumps::last(cluster, &owner)
+        let is_unfinished = crate::node::backups::dumps::last(cluster, &owner)
             .map_or(dump_in_doubt, |it| it.running && it.attempt_ms > history.began_ms);
         Some(History {
             unfinished_dumps: is_unfinished.then_some(owner.app).into_iter().collect(),

@@ -14,7 +14,7 @@ use netboot::served::{self, ServerInfo};
 use setup::boot_facts;
 use setup::order::Upload;
 
-use crate::api::body::next_chunk;
+use crate::body::next_chunk;
 use crate::error::ApiError;
 
 /// A transfer that sends nothing for this long is aborted.

@@ -1,5 +1,6 @@
 //! The monitor's task for the hardware of a machine that Quelea boots.
 
+use crate::node::rack_file::SYS;
 use std::path::Path;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
@@ -15,7 +16,6 @@ use super::MachineState;
 use crate::node::command::SetConditions;
 use crate::state::ServerState;
 
-pub(super) const SYS: &str = "/sys";
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Disks, sensors and drivers are checked at every so many turns.
 const TURNS_PER_CHECK: u64 = 6;
@@ -73,7 +73,7 @@ impl HardwareCheck {
         let ServerState { machine, core, .. } = &self.shared;
         if self.turns == 0 {
             // Drivers ask for their firmware at the boot.
-            let log = crate::api::read_console().map(|it| it.text).unwrap_or_default();
+            let log = crate::console::read().map(|it| it.text).unwrap_or_default();
             self.lacking = log.lines().filter_map(missing_firmware).collect();
         }
         let mut sample = machine.sample();

@@ -51,7 +51,7 @@ impl Files<'_> {
     }
 
     /// Whether netd is still to put a trial into effect.
-    pub(super) fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self) -> bool {
         self.trial().is_some_and(|text| read(&self.run.join(APPLIED_FILE)) != Some(text))
     }
 
@@ -77,7 +77,7 @@ impl Files<'_> {
         let _ = std::fs::write(self.run.join(OPERATOR_FILE), "");
     }
 
-    pub(super) fn begin_trial(&self, wanted: &str) {
+    pub(crate) fn begin_trial(&self, wanted: &str) {
         if self.trial().is_some() {
             return;
         }

@@ -152,7 +152,7 @@ impl Watcher {
             cabling::switches(&shared.machine.config_dir, &shared.machine.run, &net.device);
         let report = BootReport {
             tries_network: self.network.is_on(),
-            rack: cabling::rack(&self.rack.switches, &switches),
+            rack: crate::node::rack_file::rack_of(&self.rack.switches, &switches),
             switches,
             build: boot_facts::build(&shared.machine.config_dir),
             slot: self.boot.slot.clone(),

@@ -73,7 +73,7 @@ async fn totals(shared: &ServerState) -> Result<Totals, ApiError> {
             (metrics::pods(cluster, pods), services.ingress_routes(&Grants::default(), cluster))
         })
         .await?;
-    let (machine, mut totals) = (crate::api::usage::machine(None), Totals::new());
+    let (machine, mut totals) = (crate::host_usage::machine(None), Totals::new());
     let point = Point {
         cpu_ms: machine.cpu_us / 1000,
         memory_bytes: machine.memory_bytes,

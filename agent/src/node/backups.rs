@@ -1,6 +1,10 @@
 //! Backups on the core thread: their settings, the items with their status records, and the pod
 //! that runs restic. The work is in [`crate::backups`].
 
+pub(crate) mod dumps;
+pub(crate) mod handover;
+pub(crate) mod schedule;
+
 use client::types::BackupItem;
 use compact::{BTreeMap, BTreeSet};
 use pods::plan::TaskMounts;
@@ -11,7 +15,6 @@ use tasks::Trigger;
 use tasks::duty::{Candidate, Duty};
 
 use super::{Cluster, LocalPods, Outbox, duty};
-use crate::backups::{dumps, handover, schedule};
 use crate::features::Storage;
 
 #[derive(Default)]

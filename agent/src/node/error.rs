@@ -484,7 +484,7 @@ pub(crate) enum TransferError {
     #[error("the pre-copy command `{program}` failed {} {owner}: {cause}", hook_place(.owner))]
     Hook { program: String, owner: Owner, cause: String },
     #[error(transparent)]
-    Volume(#[from] crate::volume::Error),
+    Volume(#[from] super::volume_error::Error),
 }
 
 fn hook_place(owner: &Owner) -> &'static str {

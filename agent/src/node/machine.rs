@@ -147,7 +147,7 @@ impl Machine {
             slot: boot.slot.clone(),
             is_installed: !boot.slot.is_empty(),
             is_on_trial: boot.is_trial,
-            ..crate::machine::first_report(file_path.parent().filter(|_| !boot.state.is_empty()))
+            ..super::rack_file::first_report(file_path.parent().filter(|_| !boot.state.is_empty()))
         };
         Self {
             shutdown: Shutdown::default(),

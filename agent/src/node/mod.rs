@@ -41,6 +41,7 @@ mod network;
 mod outbox;
 mod pages;
 mod pods;
+pub(crate) mod rack_file;
 pub(crate) mod releases;
 pub(crate) mod replicas;
 mod services;
@@ -51,8 +52,11 @@ pub(crate) mod tenancy;
 pub(crate) mod tests;
 mod usage;
 pub(crate) mod views;
+pub(crate) mod volume_error;
 mod volumes;
+pub(crate) mod why;
 
+pub(crate) use self::volumes::quota::RetainedVersion;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -44,7 +44,7 @@ impl Inputs {
 
     /// Those that have values, with `rack.toml` first.
     pub(crate) fn sources(&self) -> Vec<SettingsSource> {
-        let rack = crate::machine::rack_settings(&self.config_dir, &self.node);
+        let rack = super::rack_file::rack_settings(&self.config_dir, &self.node);
         let rack = rack.map(|values| SettingsSource { target: "rack.toml".into(), rev: 0, values });
         let mut all = [&rack, self.targets.as_slice()].concat();
         all.retain(|source| !source.values.is_empty() && !self.are_forbidden());

@@ -8,7 +8,7 @@ mod moves;
 mod named;
 pub(super) mod pool_changes;
 mod pools;
-mod quota;
+pub(crate) mod quota;
 
 use std::path::Path;
 

@@ -18,6 +18,7 @@
 //! one changes a flock's state.
 
 pub(crate) mod server;
+pub mod unlock;
 
 use std::path::Path;
 use std::time::Duration;

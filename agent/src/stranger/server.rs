@@ -22,8 +22,8 @@ use setup::config::NodeFile;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Notify;
 
-use crate::api::body::json_body;
 use crate::api::server::connection;
+use crate::body::json_body;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 
@@ -245,8 +245,7 @@ mod tests {
                 right.post::<AdoptAnswer>(ADOPT_PATH, &short).await.unwrap_err().to_string();
             assert!(error.contains("node.key"), "{error}");
             assert!(!etc.join("node.toml").exists(), "nothing has changed");
-            let huge =
-                Adopt { name: "x".repeat(crate::api::body::BODY_BYTES_MAX), ..given.clone() };
+            let huge = Adopt { name: "x".repeat(crate::body::BODY_BYTES_MAX), ..given.clone() };
             assert!(right.post::<AdoptAnswer>(ADOPT_PATH, &huge).await.is_err());
             right.post::<AdoptAnswer>(ADOPT_PATH, &given).await.unwrap();
             state.adopted.notified().await;

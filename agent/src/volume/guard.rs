@@ -11,11 +11,11 @@ use storage::volumes::send::PassSummary;
 use storage::volumes::source::{Sink, Source, Stream};
 use tokio::runtime::Handle;
 
-use super::error::Conflict;
 use super::{Error, Mount};
 use crate::boxed;
 use crate::calls::Core;
 use crate::node::Cluster;
+use crate::node::volume_error::Conflict;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The time for this node to hear that a pod or an operation elsewhere has just ended.

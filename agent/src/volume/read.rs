@@ -1,5 +1,6 @@
 //! Consistent reads: of volumes that nobody writes to, or of a snapshot.
 
+use crate::node::volume_error::{PAUSED_BYTES_MAX, PAUSED_ENTRIES_MAX};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -8,20 +9,16 @@ use storage::reserve;
 use storage::volumes::block::{self, DiskSnapshot};
 use storage::volumes::{Draft, SnapshotError};
 
-use super::error::Conflict;
 use super::guard::{Guard, Reader, Tolerance};
 use super::view::{Files, View};
 use super::{Error, NoSnapshot, Storage, Volume};
 use crate::boxed::blocking;
 use crate::node::command::{BeginExport, UnlockFiles};
+use crate::node::volume_error::Conflict;
 use crate::node::{self, Cluster, LocalPods, Writers};
 
 /// Snapshots that are taken while pods keep starting and ending.
 const ATTEMPTS_MAX: usize = 3;
-/// What a file server can be expected to send within the longest pause. Its files' times may lag
-/// behind their contents, so nothing can be copied ahead.
-pub(super) const PAUSED_BYTES_MAX: u64 = 128 << 20;
-pub(super) const PAUSED_ENTRIES_MAX: u64 = 1000;
 
 /// The files that pods use.
 enum Live {

@@ -11,8 +11,8 @@ use storage::volumes::send::PassSummary;
 use storage::volumes::source::{Directory, Sink, Source, Stream};
 use storage::volumes::{Pause, Snapshot};
 
-use super::error::Error;
 use super::guard::{Guard, Reader};
+use crate::node::volume_error::Error;
 
 /// Dropping it may block for a moment.
 pub(crate) struct View {

@@ -203,7 +203,7 @@ fn an_interrupted_import_releases_the_volume() {
     let dir = rig.add_volume(&data());
     let (give, pieces) = tokio::sync::mpsc::channel(2);
     give.try_send(Ok(tar_of("file", "dear")[..1024].to_vec().into())).unwrap();
-    let body = crate::api::body::streamed(pieces);
+    let body = crate::body::streamed(pieces);
     let runtime = hang_up(&mut rig, Method::PUT, routes::import_tar("default", "data"), body);
     give.try_send(Err(std::io::ErrorKind::ConnectionReset.into())).unwrap();
     until_idle(&mut rig, &runtime);

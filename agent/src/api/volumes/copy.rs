@@ -10,8 +10,8 @@ use axum::response::Json;
 use client::types;
 use storage::volumes::{mark, slots};
 
-use crate::api::body::json_body;
 use crate::api::files::{Slot, owner};
+use crate::body::json_body;
 use crate::error::Answer;
 use crate::node::Volumes;
 use crate::node::command::CopyFiles;

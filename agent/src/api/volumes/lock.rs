@@ -10,7 +10,7 @@ use storage::volumes::source::Stream;
 use tokio::sync::{mpsc, oneshot};
 pub(in crate::api) use volume_steps::node::files::replace;
 
-use crate::api::body::{PIECES_MAX, streamed};
+use crate::body::{PIECES_MAX, streamed};
 use crate::boxed;
 use crate::boxed::blocking;
 use crate::error::ApiError;

@@ -21,8 +21,8 @@ use storage::volumes::mark::{self, AdoptError, Mark, Places, Real};
 
 use super::lock::detached;
 use crate::api::access::check_grant;
-use crate::api::body::{json_body, json_within};
 use crate::api::files::named;
+use crate::body::{json_body, json_within};
 use crate::boxed::blocking;
 use crate::error::{Answer, ApiError};
 use crate::moves::quota_mode;

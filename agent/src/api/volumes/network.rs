@@ -10,8 +10,8 @@ use records::storage_class::{ISCSI_FEATURE, Protocol, StorageClass};
 use tokio::sync::Semaphore;
 
 use super::lock::detached;
-use crate::api::body::json_body;
 use crate::api::files::named;
+use crate::body::json_body;
 use crate::boxed::blocking;
 use crate::error::{Answer, ApiError};
 use crate::node::{Cluster, Error, StorageError};

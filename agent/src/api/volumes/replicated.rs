@@ -18,8 +18,8 @@ use volume_steps::node::admission::check_invitation;
 use volume_steps::node::convert::{self as steps, Converter, Obstacle};
 
 use super::lock::detached;
-use crate::api::body::{json_body, small_body};
 use crate::api::files::named;
+use crate::body::{json_body, small_body};
 use crate::boxed::blocking;
 use crate::error::{Answer, ApiError};
 use crate::node::Cluster;

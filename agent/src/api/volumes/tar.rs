@@ -19,8 +19,8 @@ use storage::volumes::{self, Owner, StagingDir};
 use tokio::sync::mpsc;
 
 use super::lock::{detached, stream_copy};
-use crate::api::body::{PIECES_MAX, UPLOAD_IDLE, consume, linger, streamed};
 use crate::api::files::owner;
+use crate::body::{PIECES_MAX, UPLOAD_IDLE, consume, linger, streamed};
 use crate::boxed::{self, blocking};
 use crate::error::{Answer, ApiError};
 use crate::moves::sink_of;

@@ -10,7 +10,6 @@ use setup::boot_facts::Net;
 use super::{RETRY_INTERVAL, Watcher};
 use crate::error::ApiError;
 use crate::features::{BootServer, has};
-use crate::machine::health;
 use crate::machine::peer_server::{Plan, Process};
 use crate::node::Cluster;
 use crate::state::ServerState;
@@ -28,7 +27,8 @@ impl Watcher {
         if !has(BootServer) {
             return Ok(false);
         }
-        let interface = hardware::ports::untagged(health::SYS.as_ref(), &net.device);
+        let interface =
+            hardware::ports::untagged(crate::node::rack_file::SYS.as_ref(), &net.device);
         let is_able = self.disks.is_some()
             && !self.rack.text.is_empty()
             && Interface::find(Some(&interface)).is_ok();

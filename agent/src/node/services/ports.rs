@@ -181,7 +181,7 @@ impl Services {
                 lines.push(format!("{node}: {reason}"));
             }
         }
-        lines.extend(crate::problems::of_app(cluster, namespace, app));
+        lines.extend(crate::node::why::problems(cluster, namespace, app));
         lines
     }
 }

@@ -11,12 +11,19 @@ use super::{Volumes, users};
 use crate::node::{Cluster, LocalPods};
 
 const MEASURE_INTERVAL_US: u64 = 10_000_000;
+/// A directory, since when it has its state, and whether a pod may still write to it. Retained
+/// data does not change otherwise, so each is walked once.
+pub(crate) type RetainedVersion = (std::path::PathBuf, u64, bool);
+
+/// The sizes of the last measurement. The lock keeps measurements and their reports in order.
+pub(crate) type RetainedSizes = tokio::sync::Mutex<BTreeMap<RetainedVersion, u64>>;
+
 /// The namespaces in a node's record, which is bounded. The smallest amounts are left out.
 const NAMESPACES_MAX: usize = 48;
 
 #[derive(Default)]
 pub(crate) struct RetainedData {
-    pub(crate) sizes: Arc<crate::retained::Sizes>,
+    pub(crate) sizes: Arc<RetainedSizes>,
     /// By namespace.
     bytes: BTreeMap<String, u64>,
     /// As of the last order.

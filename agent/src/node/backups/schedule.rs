@@ -14,7 +14,7 @@ const LATE_RETRY_MS: u64 = 6 * 3_600_000;
 const PATIENCE_MS: u64 = 60_000;
 
 /// The position of the item that `node` takes up next. It must not be running any.
-pub(super) fn next(
+pub(crate) fn next(
     settings: &BackupSettings,
     items: &[Item],
     node: &str,
@@ -46,7 +46,7 @@ pub(super) fn next(
 
 /// The status with which a node continues the schedule of a volume that has moved to it. Only a
 /// backup from the files' time `elsewhere` counts, so no other node can put backups off for long.
-pub(super) fn inherit(
+pub(crate) fn inherit(
     settings: &BackupSettings,
     own: &BackupStatus,
     earlier: &BackupStatus,

@@ -16,9 +16,9 @@ use crate::error::ApiError;
 /// The largest request body, except for uploads.
 pub(crate) const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Chunks queued between the network and a thread that reads or writes files.
-pub(super) const PIECES_MAX: usize = 8;
+pub(crate) const PIECES_MAX: usize = 8;
 /// An operator's upload of volume data is aborted after this much silence.
-pub(super) const UPLOAD_IDLE: Duration = Duration::from_secs(300);
+pub(crate) const UPLOAD_IDLE: Duration = Duration::from_secs(300);
 const LINGER: Duration = Duration::from_secs(5);
 
 /// Reads a whole body of at most [`BODY_BYTES_MAX`] bytes.
@@ -38,7 +38,7 @@ pub(crate) async fn json_body<T: DeserializeOwned>(body: Body) -> Result<T, ApiE
 }
 
 /// Reads a body of at most `bytes_max` bytes as JSON.
-pub(super) async fn json_within<T: DeserializeOwned>(
+pub(crate) async fn json_within<T: DeserializeOwned>(
     body: Body,
     bytes_max: usize,
 ) -> Result<T, ApiError> {
@@ -66,13 +66,13 @@ pub(crate) async fn next_chunk(
 }
 
 /// A response body that is fed by a channel.
-pub(super) fn streamed(receiver: mpsc::Receiver<io::Result<Bytes>>) -> Body {
+pub(crate) fn streamed(receiver: mpsc::Receiver<io::Result<Bytes>>) -> Body {
     Body::new(crate::moves::Pieces(receiver))
 }
 
 /// Hands a request body to a reader on a thread that may block. The reader gets an error if the
 /// upload is interrupted, or sends nothing for `idle`.
-pub(super) async fn consume<T: Send + 'static>(
+pub(crate) async fn consume<T: Send + 'static>(
     body: &mut Body,
     idle: Duration,
     reader: impl FnOnce(Pieces) -> T + Send + 'static,
@@ -96,13 +96,13 @@ pub(super) async fn consume<T: Send + 'static>(
 
 /// Discards the rest of an upload for a while. Closing the connection at once would reset it, and a
 /// client that is still sending could lose the response.
-pub(super) fn linger(mut body: Body) {
+pub(crate) fn linger(mut body: Body) {
     let drain = async move { while let Some(Ok(_)) = body.frame().await {} };
     boxed::spawn(tokio::time::timeout(LINGER, drain));
 }
 
 /// Reads the chunks of a channel as one stream.
-pub(super) struct Pieces {
+pub(crate) struct Pieces {
     from: mpsc::Receiver<io::Result<Bytes>>,
     piece: Bytes,
 }

@@ -67,9 +67,9 @@ pub(crate) fn prepare(file: &NodeFile, config_dir: &Path, link: &AgentEnd) -> an
 /// Begins the trial of the machine's `network` before the node takes its address. It comes after
 /// the keys, since the boot server may be on another network.
 fn try_network(file: &NodeFile, dir: &Path, link: &AgentEnd) -> anyhow::Result<Next> {
-    let (files, start) = (super::network::Files { dir, run: &file.run }, Instant::now());
+    let (files, start) = (crate::machine::network::Files { dir, run: &file.run }, Instant::now());
     let rack = boot_facts::read(&dir.join(netboot::serve::rack::FILE));
-    let wanted = super::wanted_network(&rack, file.name.as_deref().unwrap_or_default());
+    let wanted = crate::machine::wanted_network(&rack, file.name.as_deref().unwrap_or_default());
     if let Some(wanted) = wanted.filter(|it| !file.maintenance && files.is_pending(it)) {
         files.begin_trial(&wanted);
     }

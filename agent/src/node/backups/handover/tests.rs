@@ -5,7 +5,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tasks::duty::Candidate;
 
 use super::*;
-use crate::backups::schedule;
+use crate::node::backups::schedule;
 
 const STEP_MS: u64 = 60_000;
 const HOUR_MS: u64 = 3_600_000;

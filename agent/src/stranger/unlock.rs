@@ -15,7 +15,7 @@ use setup::boot_facts;
 use setup::config::NodeFile;
 use tokio::sync::Notify;
 
-use crate::api::body::json_body;
+use crate::body::json_body;
 use crate::boxed;
 use crate::error::{Answer, ApiError};
 use crate::stranger::{self, server};

@@ -8,8 +8,12 @@ use sched::spec::units::show_size;
 use storage::reserve::Shortage;
 use storage::volumes::SnapshotError;
 
-use super::read::{PAUSED_BYTES_MAX, PAUSED_ENTRIES_MAX};
 use crate::error::ApiError;
+
+/// What a file server can be expected to send within the longest pause. Its files' times may lag
+/// behind their contents, so nothing can be copied ahead.
+pub(crate) const PAUSED_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const PAUSED_ENTRIES_MAX: u64 = 1000;
 
 /// Only [`Blocked`](Self::Blocked) has changed the volume.
 #[derive(Debug, thiserror::Error)]

@@ -47,7 +47,7 @@ fn outcome(settings: &BackupSettings, status: &BackupStatus, now_ms: u64) -> Out
 
 /// Puts an item on the schedule of a node that was passed over. An operator's request is left to
 /// the node that has the item.
-pub(super) fn keep_trying(settings: &BackupSettings, item: &mut Item, node: &str) {
+pub(crate) fn keep_trying(settings: &BackupSettings, item: &mut Item, node: &str) {
     if let Some((node, status)) = item.passed_over.iter().find(|(name, _)| name == node) {
         item.node = Some(node.clone());
         item.status = BackupStatus { request: settings.request, ..status.clone() };
