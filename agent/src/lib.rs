@@ -14,8 +14,9 @@
 //! its shim's socket. Nothing runs without an operator's signature. An image is used only after it
 //! has matched the digest in the signed spec.
 //!
-//! Decisions are made elsewhere: placement in [`sched`], membership and records in [`gossip`], the
-//! rights of a process in [`initd`].
+//! Placement is decided in [`sched`], and membership in [`gossip`]. This crate decides admission,
+//! tenancy and when backups run. Its modules form layers, which `cargo xtask deps` checks: the
+//! base, `node`, background work, `api`, and start-up.
 
 #[cfg(test)]
 #[macro_use]

@@ -28,7 +28,7 @@
 //!               └───────────────── Stopping ◀──────────────────────────┘ ─▶ record deleted
 //! ```
 //!
-//! Invariants, held by the simulator (`tools/sim`) at every step:
+//! Invariants, held by the simulator (`tools/testing/sim`) at every step:
 //! - the sum of what a node has admitted never exceeds its capacity, whatever it is told;
 //! - `unique = "host"` is never violated, and a hard spread leaves a slot pending rather than break
 //!   it;

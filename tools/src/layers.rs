@@ -4,6 +4,9 @@ use std::path::{Path, PathBuf};
 
 use regex_lite::Regex;
 
+/// The operations' crates.
+const OPERATIONS: [&str; 2] = ["../ops", "../serve/src"];
+
 fn source_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
 }
@@ -51,11 +54,10 @@ fn assert_absent(module: &str, pattern: &str) {
 }
 
 #[test]
-fn operations_parse_no_arguments_and_print_nothing() {
-    let upper_layers = import_of("cli|cmd|output|terminal|exit|each_site");
+fn operations_print_nothing() {
     let printing = r"\be?print(ln)?!|\bio::std(out|err)\(|\bindicatif\b";
-    for pattern in [&upper_layers, printing, r"\bclap\b", r"\bExitCode\b"] {
-        assert_absent("ops", pattern);
+    for pattern in [printing, r"\bExitCode\b"] {
+        OPERATIONS.iter().for_each(|module| assert_absent(module, pattern));
         assert!(!matching_lines("", pattern).is_empty(), "{pattern} matches nowhere");
     }
 }
@@ -72,14 +74,14 @@ fn a_change_to_apps_passes_its_modules_in_one_direction() {
     let order = ["app", "volumes", "release", "deploy", "project"];
     for at in 1..order.len() {
         let later = order[at..].join("|");
-        assert_absent(&format!("ops/{}", order[at - 1]), &format!(r"\bops::(\{{.*\b)?({later})\b"));
+        assert_absent(&format!("../ops/deploy/src/{}", order[at - 1]), &import_of(&later));
     }
 }
 
 /// `ops::input` and `abi::file::read_whole` take a limit.
 #[test]
 fn no_file_is_read_without_a_limit() {
-    for module in ["ops", "cmd", "each_site"] {
+    for module in OPERATIONS.into_iter().chain(["cmd", "each_site"]) {
         let mut found = matching_lines(module, r"\bfs::read\b|\bread_to_(string|end)\b");
         found.retain(|line| !line.contains(".take(") && !line.contains("tests.rs:"));
         assert!(found.is_empty(), "{}", found.join("\n"));

@@ -1,8 +1,8 @@
 //! `quelea`, the operator's command line, in three layers.
 //!
 //! `cli` defines the arguments, `ops` carries out the operations and `output` prints. `cmd` joins
-//! them, in one module per topic. No cluster decision is made here: the program queries nodes and
-//! signs what it submits.
+//! them, in one module per topic. The program plans changes and signs them; nodes decide where pods
+//! run, and carry out releases.
 //!
 //! `exit` defines the exit codes. Error messages go to standard error.
 
@@ -41,8 +41,7 @@ pub mod exit;
 mod layers;
 pub mod ops;
 pub mod output;
-pub mod port_mapping;
-mod redact;
 mod sys;
 pub mod terminal;
-pub mod text;
+
+pub use ops_context::{port_mapping, redact, text};

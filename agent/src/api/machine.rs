@@ -1,6 +1,5 @@
 //! Nodes and machines: status, cordon and drain, power, console, adoption, upgrades.
 
-use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 

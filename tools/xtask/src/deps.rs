@@ -24,6 +24,8 @@ const LICENCES: &[&str] = &[
 ];
 /// The libraries of `quelea serve`, which no node carries.
 const SERVICE_CRATES: [&str; 3] = ["openidconnect", "oauth2", "schemars"];
+/// Libraries, each with the only crate of the client that may use it.
+const EXCLUSIVE_LIBRARIES: [(&str, &str); 2] = [("clap", "quelea"), ("openidconnect", "serve")];
 /// The only permitted source.
 const SOURCE: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
@@ -50,6 +52,7 @@ struct Package {
 
 #[derive(Deserialize)]
 struct ManifestDependency {
+    name: String,
     path: Option<PathBuf>,
 }
 
@@ -113,7 +116,8 @@ pub(crate) fn notices() -> Result<String> {
         }
     }
     writeln!(notices, "xterm.js, in the dashboard: MIT")?;
-    let licence = std::fs::read_to_string(run::root().join("tools/dashboard/vendor/LICENSE"))?;
+    let licence =
+        std::fs::read_to_string(run::root().join("tools/serve/dashboard/vendor/LICENSE"))?;
     texts.entry(licence.trim().to_owned()).or_default().push("xterm.js".into());
     for (text, names) in &mut texts {
         names.dedup();
@@ -125,9 +129,20 @@ pub(crate) fn notices() -> Result<String> {
 /// Checks the layers, then the sources and licences of all shipped crates.
 pub(crate) fn check() -> Result<()> {
     let metadata = metadata()?;
-    let violations = layers::violations(&imports(&metadata));
+    let imports = imports(&metadata);
+    let mut violations = layers::violations(&imports);
+    violations.extend(layers::programs::violations(&run::root(), &imports)?);
+    for (library, user) in EXCLUSIVE_LIBRARIES {
+        let is_client = |it: &&Package| {
+            let mut dirs = layers::programs::CLIENT.iter();
+            dirs.any(|dir| it.manifest_path.ends_with(Path::new(dir).join("Cargo.toml")))
+        };
+        let others = metadata.packages.iter().filter(is_client).filter(|it| it.name != user);
+        let users = others.filter(|it| it.dependencies.iter().any(|it| it.name == library));
+        violations.extend(users.map(|it| format!("{}: only {user} may use {library}", it.name)));
+    }
     if !violations.is_empty() {
-        bail!("the top-level folders are not layered:\n{}", violations.join("\n"));
+        bail!("the code is not layered:\n{}", violations.join("\n"));
     }
     let id = |name| metadata.packages.iter().find(|p| p.name == name).map(|p| p.id.as_str());
     let command_line = closure(&metadata, Vec::from_iter(id("quelea")));

@@ -1,4 +1,4 @@
-//! `cargo xtask drill`: provides the binaries for `tools/drill`, and runs it.
+//! `cargo xtask drill`: provides the binaries for `tools/testing/drill`, and runs it.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;

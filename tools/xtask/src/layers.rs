@@ -1,6 +1,8 @@
 //! Checks that the top-level folders form layers: they do not import each other in a cycle, and
 //! the core folders do not import each other at all. Dev-dependencies count.
 
+pub(crate) mod programs;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -84,11 +86,11 @@ mod tests {
             ("agent", "agent/trust/records"),
         ];
         assert!(check(&layers).is_empty());
-        let found = check(&[&layers[..], &[("agent", "tools/previous")]].concat());
+        let found = check(&[&layers[..], &[("agent", "tools/testing/previous")]].concat());
         assert_eq!(found.len(), 3, "{found:?}");
         assert_eq!(
             found[2],
-            "agent -> tools/previous: part of the cycle agent -> tools -> images -> agent"
+            "agent -> tools/testing/previous: part of the cycle agent -> tools -> images -> agent"
         );
     }
 

@@ -88,7 +88,7 @@ fn latest() -> Result<PathBuf> {
         dir.file_name().is_some_and(|name| previous::COMMIT.starts_with(&*name.to_string_lossy()))
     };
     let found = releases()?.into_iter().find(is_latest);
-    found.context("tools/previous/commit names no release of tools/released")
+    found.context("tools/testing/previous/commit names no release of tools/released")
 }
 
 #[cfg(test)]

@@ -137,7 +137,7 @@ fn browser() -> Result<()> {
     let modules = dashboard::browser_packages()?;
     on_link(|flock| {
         let mut node = Command::new("timeout");
-        node.args(["1200", "node", "tools/dashboard/test/team.mjs"]).current_dir(run::root());
+        node.args(["1200", "node", "tools/serve/dashboard/test/team.mjs"]).current_dir(run::root());
         node.env("QUELEA", flock.program()).env("PACKAGES", modules).env("SCRATCH", &flock.dir);
         run::check(flock.of(packages::expose(&mut node)))
     })

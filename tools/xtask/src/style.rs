@@ -21,8 +21,13 @@ const METHODS_MAX: usize = 60;
 const AGENT_SOURCES: &str = "agent/src";
 const XTASK: &str = "tools/xtask";
 /// Crates that are in no released program.
-const DEVELOPMENT_CRATES: [&str; 5] =
-    [XTASK, "tools/testkit", "tools/previous", "tools/pebble", "initd/scratch"];
+const DEVELOPMENT_CRATES: [&str; 5] = [
+    XTASK,
+    "tools/testing/testkit",
+    "tools/testing/previous",
+    "tools/testing/pebble",
+    "initd/scratch",
+];
 /// The only production code that may spell out an API path.
 const ROUTE_TABLE: &str = "agent/api/client/src/routes";
 /// Directories whose code is not production code, at any depth.

@@ -62,7 +62,7 @@ fn scripts(built: &Path, screenshots: &str) -> Result<String> {
     flock.import_hello()?;
     let script = |name: &str| {
         let mut node = Command::new("timeout");
-        node.args(["1200", "node", &format!("tools/dashboard/test/{name}.mjs")])
+        node.args(["1200", "node", &format!("tools/serve/dashboard/test/{name}.mjs")])
             .current_dir(run::root());
         node.env("QUELEA", flock.program()).env("QUELEA_PULL", "never").env("PACKAGES", &packages);
         node.env("RESTIC", run::root().join("target/backup-programs/bin/restic"));

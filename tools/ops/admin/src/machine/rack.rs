@@ -1,0 +1,106 @@
+//! Reads `rack.toml`, and gives it to running nodes.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use client::types::RackFile;
+use client::{ErrorCode, full, routes};
+use hyper::Method;
+use netboot::serve::Rack;
+use setup::order::RackOrder;
+
+use ops_context::context::Context;
+use ops_context::input;
+use ops_deploy::list;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A request to a node that is cut off would hang.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A trial, and the node's return after it.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(3 * abi::network::TRIAL_S);
+
+/// Reads and checks a file.
+pub fn read(path: &Path) -> Result<Rack> {
+    let text = input::SETTINGS
+        .read_text(path)
+        .with_context(|| format!("cannot read {}", path.display()))?;
+    Rack::parse(&text).with_context(|| path.display().to_string())
+}
+
+/// The text that a node has.
+pub async fn show(context: &Context, name: Option<&str>) -> Result<String> {
+    let endpoint = match name {
+        Some(name) => context.reach(name).await?,
+        None => context.endpoint.clone(),
+    };
+    let RackFile { text, .. } = endpoint.get(&routes::rack()).await?;
+    if text.is_empty() {
+        bail!("the node has no rack.toml; `quelea flock rack apply FILE` gives it one");
+    }
+    Ok(text)
+}
+
+/// Sends the file to each machine that Quelea boots, and returns their names.
+pub async fn apply(context: &Context, rack: &Rack) -> Result<Vec<String>> {
+    let key = context.has_bundle().then(|| context.operator()).transpose()?;
+    let mut done = Vec::new();
+    for node in list::nodes(context).await?.nodes.iter().filter(|node| super::is_machine(node)) {
+        let name = &node.name;
+        if node.state != "alive" {
+            context.note(format!("{name} is {}: repeat the command when it is back", node.state));
+            continue;
+        }
+        let endpoint = context.reach(name).await?;
+        match endpoint.get::<RackFile>(&routes::rack()).await {
+            Err(error) if error.code() == Some(ErrorCode::NoSuchRoute) => {
+                context.note(format!("{name} runs a build that takes no rack.toml; upgrade it"));
+            }
+            other => {
+                let send = async {
+                    // An older node has no challenge, and ignores the order.
+                    let (challenge, text) = (other?.challenge, rack.text.clone());
+                    let order = RackOrder { node: name, challenge: &challenge, text: &text };
+                    let order = key.as_ref().map(|key| order.sign(key)).transpose()?;
+                    let file =
+                        RackFile { text, order: order.unwrap_or_default(), ..RackFile::default() };
+                    let body = full(serde_json::to_vec(&file)?);
+                    let state = endpoint.json(Method::PUT, &routes::set_rack(), body).await?;
+                    await_network(context, name, state).await
+                };
+                let taken = send.await;
+                let before = if done.is_empty() { "none".into() } else { done.join(", ") };
+                taken.with_context(|| format!("stopped at node {name} (done: {before})"))?;
+                done.push(name.clone());
+            }
+        }
+    }
+    if done.is_empty() {
+        bail!("no node has taken the file: it is only for machines that boot Quelea");
+    }
+    Ok(done)
+}
+
+/// Waits for the end of a node's trial of its network, and fails if it has reverted.
+async fn await_network(context: &Context, name: &str, mut state: RackFile) -> Result<()> {
+    if state.network_pending {
+        context.note(format!("{name}: trying its new network settings"));
+    }
+    let start = Instant::now();
+    while state.network_pending {
+        if start.elapsed() > TRIAL_TIMEOUT {
+            bail!(
+                "it does not answer; if its address has changed, repeat the command with --node {name}@ADDRESS"
+            );
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let ask = async { anyhow::Ok(context.reach(name).await?.get(&routes::rack()).await?) };
+        if let Ok(Ok(now)) = tokio::time::timeout(REQUEST_TIMEOUT, ask).await {
+            state = now;
+        }
+    }
+    if !state.network_error.is_empty() {
+        bail!("{}; correct the file and apply it again", state.network_error);
+    }
+    Ok(())
+}

@@ -1,0 +1,200 @@
+//! The history of a project. The apps that a revision changed carry its number, so their histories
+//! tell what became of it. The stored [`Revisions`] add what no app records.
+
+use anyhow::Result;
+use compact::{BTreeMap, BTreeSet};
+use gossip::Record;
+use serde::Serialize;
+
+use super::Project;
+use crate::app::history::{self, Version};
+use crate::app::stack::Member;
+use crate::release::revisions::{Entry, Progress, Revisions};
+use ops_context::context::{Context, split_namespace};
+use ops_context::failure::missing;
+
+/// The results that make a revision a failed one.
+const FAILURES: [&str; 6] = ["undone", "partial", "interrupted", "paused", "failed", "unserved"];
+/// The results of an app's version that say nothing against its revision.
+const SUCCESSES: [&str; 6] = ["served", "completed", "scheduled", "stopped", "deleted", ""];
+
+/// One line of a project's history.
+#[derive(Debug, Default, Serialize)]
+pub struct Revision {
+    pub revision: u64,
+    pub at_ms: u64,
+    pub operator: String,
+    /// The person or job that the operator acted for.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub person: String,
+    /// `served`, `interrupted`, `partial`, or the result of an app that has not served.
+    pub ended: String,
+    /// For a rollback, the revision that it restored.
+    pub restores: Option<u64>,
+    /// By `NAMESPACE/APP`, the version that it made.
+    pub apps: BTreeMap<String, Version>,
+    /// From `--message`.
+    pub message: String,
+    /// The apps that it deleted.
+    pub deleted: BTreeSet<String>,
+    /// The secrets that it replaced.
+    pub secrets: BTreeSet<String>,
+}
+
+impl Revision {
+    fn of(entry: &Entry) -> Self {
+        let Entry {
+            revision,
+            at_ms,
+            operator,
+            person,
+            message,
+            restores,
+            deleted,
+            changed_secrets,
+            ..
+        } = entry.clone();
+        let (ended, apps, secrets) = ("served".into(), BTreeMap::new(), changed_secrets);
+        Self { revision, at_ms, operator, person, ended, restores, apps, message, deleted, secrets }
+    }
+
+    /// Corrects the result that its apps suggest. It is undone only if no app runs it.
+    fn conclude(&mut self, progress: Option<Progress>) {
+        let results = || self.apps.values().map(|version| version.ended.as_str());
+        let has_remains = results().any(|ended| ended != "undone")
+            || !(self.deleted.is_empty() && self.secrets.is_empty());
+        let ended = match progress {
+            Some(Progress::Begun) => "interrupted",
+            Some(Progress::Undone) => "undone",
+            Some(Progress::Partial) => "partial",
+            _ if self.ended == "undone" && has_remains => "partial",
+            // A deleted app has not recorded its result.
+            Some(Progress::Failed) if results().any(|ended| ended == "deleted") => "failed",
+            _ => return,
+        };
+        self.ended = ended.into();
+    }
+}
+
+/// The revision that a rollback returns to: the last good one before the one in effect. 0 is what
+/// was deployed before revisions were counted.
+pub(super) fn previous(revisions: &[Revision], has_zero: bool) -> Option<u64> {
+    let mut current = revisions.last()?.revision;
+    let restored = |number| revisions.iter().find(|it| it.revision == number)?.restores;
+    while let Some(earlier) = restored(current).filter(|earlier| *earlier < current) {
+        current = earlier;
+    }
+    let mut earlier = revisions.iter().rev().filter(|it| it.revision < current);
+    let good = earlier.find(|it| !FAILURES.contains(&&*it.ended)).map(|it| it.revision);
+    good.or((has_zero && current > 0).then_some(0))
+}
+
+impl Project {
+    /// Returns the revisions, oldest first.
+    pub async fn history(&self, context: &Context) -> Result<Vec<Revision>> {
+        let stored = Revisions::read(context, self.namespaces()).await?;
+        let (revisions, _) = self.revisions(context, &stored).await?;
+        if revisions.is_empty() {
+            return Err(missing(format!(
+                "{} has no revisions yet; they are counted from the next `quelea run` of its file",
+                self.name
+            )));
+        }
+        Ok(revisions)
+    }
+
+    /// Also returns whether an app has a version from before the first revision.
+    pub(super) async fn revisions(
+        &self,
+        context: &Context,
+        stored: &Revisions,
+    ) -> Result<(Vec<Revision>, bool)> {
+        let own =
+            stored.entries.values().filter(|it| it.projects.iter().any(|file| self.includes(file)));
+        let mut revisions =
+            BTreeMap::from_iter(own.map(|entry| (entry.revision, Revision::of(entry))));
+        let members = self.members.iter().filter(|member| member.submission.revision > 0);
+        let mut names = BTreeSet::from_iter(members.map(Member::name));
+        names.extend(revisions.values().flat_map(|revision| revision.deleted.clone()));
+        let (mut has_zero, mut addresses) = (false, BTreeSet::new());
+        for name in &names {
+            let (namespace, app) = split_namespace(name);
+            let records = history::versions_of_all(context, namespace, app).await?;
+            let lines = history::describe(context, (namespace, app), &records).await?;
+            let deletion = records.iter().rposition(Record::is_tombstone);
+            for (at, (record, line)) in records.into_iter().zip(lines).enumerate() {
+                let Some(member) = Member::of(record) else { continue };
+                let (version, entry) =
+                    (&member.submission, stored.entries.get(&member.submission.revision));
+                // A project that was deleted and deployed again counts from 1 again.
+                if Some(at) < deletion && entry.is_none_or(|it| version.revision_ms < it.at_ms) {
+                    continue;
+                }
+                // It is of a simultaneous release, which has lost.
+                if entry.is_some_and(|it| (1..it.release).contains(&version.release)) {
+                    continue;
+                }
+                if version.revision == 0 {
+                    has_zero = true;
+                    continue;
+                }
+                let revision = revisions.entry(version.revision).or_insert_with(|| {
+                    let (revision, at_ms, restores) =
+                        (version.revision, version.revision_ms, version.restores);
+                    let (operator, person) = (line.operator.clone(), line.person.clone());
+                    Revision::of(entry.unwrap_or(&Entry {
+                        revision,
+                        at_ms,
+                        operator,
+                        person,
+                        restores,
+                        ..Entry::default()
+                    }))
+                });
+                let ended = line.ended.clone();
+                let first = revision.apps.entry(name.clone()).or_insert(line);
+                // A `scale`, a `restart` or a new signature has taken over its watch period.
+                let goes_on = first.ended == "unserved" && !version.stopped && version.origin == 0;
+                if goes_on || first.generation == version.generation {
+                    first.ended = ended;
+                }
+                if !member.has_pods() {
+                    addresses.insert(name);
+                }
+            }
+        }
+        for (number, revision) in &mut revisions {
+            for (name, line) in &revision.apps {
+                let is_fine = SUCCESSES.contains(&&*line.ended) || addresses.contains(name);
+                if !is_fine && !FAILURES.contains(&&*revision.ended) {
+                    revision.ended.clone_from(&line.ended);
+                }
+            }
+            revision.conclude(stored.entries.get(number).map(|entry| entry.progress));
+        }
+        Ok((revisions.into_values().collect(), has_zero))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollback_skips_failed_revisions_and_goes_further_back_when_repeated() {
+        let history = [
+            ("served", None),
+            ("served", None),
+            ("undone", None),
+            ("served", None),
+            ("served", Some(2)),
+            ("served", Some(1)),
+        ];
+        let revisions = Vec::from_iter((1..).zip(history).map(|(revision, (ended, restores))| {
+            Revision { revision, ended: ended.into(), restores, ..Revision::default() }
+        }));
+        let targets = Vec::from_iter((1..=6).map(|len| previous(&revisions[..len], false)));
+        assert_eq!(targets, [None, Some(1), Some(2), Some(2), Some(1), None]);
+        assert_eq!(previous(&revisions, true), Some(0));
+    }
+}
