@@ -42,6 +42,8 @@ pub struct Report {
     pub key: String,
     pub id: u64,
     pub revision: u64,
+    /// See [`Script::last_good`].
+    pub last_good: u64,
     pub phase: Phase,
     pub reason: String,
     pub is_overdue: bool,
@@ -72,12 +74,20 @@ impl Report {
             phase if self.is_overdue && !phase.is_over() => "is overdue",
             _ => return None,
         };
-        let (subject, reason, namespace) = (self.subject(), &self.reason, self.namespace());
-        Some(format!(
-            "{subject} {state}: {reason}\nrun corrected files, or go back with `quelea rollback \
-             {namespace}/`"
-        ))
+        let advice = next_step(self.namespace(), self.revision, self.last_good);
+        Some(format!("{} {state}: {}\n{advice}", self.subject(), self.reason))
     }
+}
+
+/// What to do after a failed revision. A plain rollback may go back to one that cannot work.
+#[must_use]
+pub fn next_step(namespace: &str, revision: u64, last_good: u64) -> String {
+    let flags = match last_good {
+        0 if revision == 1 => return "run corrected files".into(),
+        0 => String::new(),
+        _ => format!(" --revision {last_good}"),
+    };
+    format!("run corrected files, or go back with `quelea rollback {namespace}/{flags}`")
 }
 
 #[derive(Debug)]
@@ -151,6 +161,7 @@ impl Coordinator {
             key: key.to_owned(),
             id: script.id,
             revision: script.revision,
+            last_good: script.last_good,
             keys: keys.into_iter().collect(),
             ..Report::default()
         };

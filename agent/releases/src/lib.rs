@@ -15,7 +15,7 @@ pub mod lease;
 mod machine;
 mod script;
 
-pub use self::coordinator::{Coordinator, Cores, Output, Report};
+pub use self::coordinator::{Coordinator, Cores, Output, Report, next_step};
 pub use self::health::{AppFacts, Fault};
 pub use self::machine::{Decision, Flock, KeyVersion, Machine, Phase, StepId};
 pub use self::script::{

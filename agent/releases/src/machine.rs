@@ -294,7 +294,7 @@ impl Position<'_> {
     fn has_remains(&self) -> bool {
         let mut changes = self.script.changes().filter(|it| it.condition == Condition::Always);
         changes.any(|write| {
-            let is_history = write.key.contains("/quelea-revision-");
+            let is_history = records::Internal::of_key(&write.key).is_some();
             !is_history && self.has(write) && !self.is_taken(&write.key)
         })
     }

@@ -168,6 +168,8 @@ sched::tagged! {
         15 => start_marker: Option<Write>,
         /// The person that its signer acted for, for the audit log.
         16 => person: String,
+        /// The last revision that has worked; 0 if none is known.
+        17 => last_good: u64,
     }
 }
 

@@ -123,9 +123,11 @@ pub(super) async fn offers(
     Ok(Json(shared.core.read(move |cluster: &Cluster| tenancy::offers(&namespace, cluster)).await?))
 }
 
-/// Refuses what admission would, before the client has stored anything for a deployment.
+/// Refuses what admission would, before the client has stored anything for a deployment. With
+/// `?namespaces=a,b`, it judges as for a key that may only deploy in those.
 pub(super) async fn check(
     State(shared): State<ServerState>,
+    uri: axum::http::Uri,
     Extension(caller): Extension<Caller>,
     Extension(grants): Extension<Grants>,
     body: Body,
@@ -136,6 +138,8 @@ pub(super) async fn check(
         let mut namespaces = specs.iter().map(|spec| Some(spec.namespace.as_str()));
         namespaces.try_for_each(|it| check_grant(&grants, &peer.name, Verb::Deploy, it))?;
     }
+    let limits = uri.query().and_then(|query| query.strip_prefix("namespaces="));
+    let grants = limits.map_or(grants.clone(), |limits| grants.deploying_in(limits.split(',')));
     let check = move |cluster: &Cluster| tenancy::check_specs(&specs, &grants, cluster);
     Ok(Json(shared.core.read(check).await??))
 }

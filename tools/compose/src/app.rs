@@ -169,6 +169,7 @@ pub(crate) fn translate(
         is_chart: false,
         shares,
         notes,
+        ..Conversion::default()
     })
 }
 

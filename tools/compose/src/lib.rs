@@ -181,6 +181,11 @@ pub struct Conversion {
     pub shares: Vec<Share>,
     /// The most important first.
     pub notes: Vec<Note>,
+    /// The Compose files or manifests, and all files that were read with them.
+    pub paths: Vec<PathBuf>,
+    pub read: BTreeSet<PathBuf>,
+    /// The variables that a Compose project could use. They may be secret.
+    pub variables: BTreeMap<String, String>,
 }
 
 /// A spec.
@@ -338,17 +343,47 @@ fn starts_as_toml(text: &str) -> bool {
 /// The files are invalid, or their meaning would change in a way that [`Request::force`] does not
 /// accept.
 pub fn convert(files: &dyn Files, request: &Request) -> Result<Conversion, Error> {
+    let files = &Recorder { files, read: Default::default() };
     let paths = load::paths(files, request)?;
     let mut converted = match load::objects(files, request, &paths)? {
         Some(documents) => kube::translate(request, &documents)?,
-        None => app::translate(files, request, load::load(files, request, &paths)?)?,
+        None => {
+            let project = load::load(files, request, &paths)?;
+            let variables = project.vars.values.clone();
+            Conversion { variables, ..app::translate(files, request, project)? }
+        }
     };
+    (converted.paths, converted.read) = (paths, files.read.take());
     converted.values.iter().try_for_each(values::check_size)?;
     losses::check(request, &converted)?;
     if request.is_offline {
         host_access::note_grants(&mut converted);
     }
     Ok(converted)
+}
+
+/// Notes the files that a conversion reads.
+struct Recorder<'a> {
+    files: &'a dyn Files,
+    read: std::cell::RefCell<BTreeSet<PathBuf>>,
+}
+
+impl Files for Recorder<'_> {
+    fn read(&self, path: &Path, most: usize) -> std::io::Result<Vec<u8>> {
+        self.files.read(path, most).inspect(|_| _ = self.read.borrow_mut().insert(path.to_owned()))
+    }
+
+    fn stat(&self, path: &Path) -> Option<Entry> {
+        self.files.stat(path)
+    }
+
+    fn names(&self, path: &Path) -> std::io::Result<Vec<String>> {
+        self.files.names(path)
+    }
+
+    fn leads_outside(&self, path: &Path) -> bool {
+        self.files.leads_outside(path)
+    }
 }
 
 /// Translates [`Request::stored`] alone. No difference is refused.

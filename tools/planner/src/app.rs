@@ -5,6 +5,9 @@ use records::Submission;
 use sched::spec::{Publish, VolumeKind};
 use sched::{Owner, Spec};
 
+/// With the value `safe`, this label says that the previous image can read what the app writes.
+const DOWNGRADE_LABEL: &str = "quelea.downgrade";
+
 /// A deployed or wanted version of an app.
 #[derive(Clone, Debug)]
 pub struct App {
@@ -29,6 +32,16 @@ pub(crate) struct Mount {
 }
 
 impl App {
+    /// Whether its image may leave data that an older one cannot read. A job's old version does not
+    /// run again once the new one has completed.
+    #[must_use]
+    pub fn may_upgrade_data(&self) -> bool {
+        self.spec.as_ref().is_none_or(|spec| {
+            spec.kind != sched::spec::Kind::Job
+                && spec.labels.get(DOWNGRADE_LABEL).is_none_or(|it| it != "safe")
+        })
+    }
+
     #[must_use]
     pub fn wanted(submission: Submission) -> Self {
         Self::deployed(submission, 0)

@@ -24,6 +24,7 @@ pub use self::hazard::{Hazard, HazardKind};
 pub use self::order::stop_order;
 pub use self::secrets::{Secret, SecretChange, SecretOrigin};
 pub use self::version::{Fate, is_same_version, original, restored, successor};
+pub use self::volumes::UPGRADE_RISK;
 pub use self::writers::{has_left, repository};
 
 /// Where the wanted apps come from. It decides which effects the operator has asked for.
@@ -68,6 +69,8 @@ pub struct DesiredState {
     pub unpublished: BTreeMap<String, Vec<String>>,
     /// The apps whose images may have upgraded their data, if nobody has asked for other images.
     pub upgraded: BTreeSet<String>,
+    /// The same, if the operator has asked for them, and only needs a warning.
+    pub downgraded: BTreeSet<String>,
     /// The named volumes that may have several writers. If nobody has asked their nodes, the change
     /// gives no consent that its versions do not have.
     pub volumes: Option<BTreeMap<String, VolumeState>>,

@@ -46,7 +46,8 @@ pub enum OnFailure {
 pub struct Value {
     pub stage: Stage,
     pub key: String,
-    pub body: Vec<u8>,
+    /// `None` deletes it.
+    pub body: Option<Vec<u8>>,
     /// It is stored like this already, and is published only against a simultaneous release.
     pub is_kept: bool,
     /// It is the project's history, which says that a direction is complete, and so comes last.
@@ -56,7 +57,7 @@ pub struct Value {
 impl Value {
     #[must_use]
     pub fn new(stage: Stage, key: String, body: Vec<u8>) -> Self {
-        Self { stage, key, body, is_kept: false, is_history: false }
+        Self { stage, key, body: Some(body), is_kept: false, is_history: false }
     }
 }
 
@@ -267,7 +268,7 @@ impl Signer<'_> {
         };
         let own = self.values.iter().filter(|it| (it.stage, it.is_history) == (stage, is_history));
         let writes = Vec::from_iter(
-            own.map(|it| self.write(&it.key, stage, Some(it.body.clone()), condition(it))),
+            own.map(|it| self.write(&it.key, stage, it.body.clone(), condition(it))),
         );
         let is_news = !is_history
             && stage != Stage::Confirm

@@ -5,18 +5,31 @@ use compact::BTreeSet;
 
 use crate::{App, Cause, Hazard, HazardKind, Transition};
 
+/// The words by which the reason of a paused release is recognised.
+pub const UPGRADE_RISK: &str = "may have upgraded the data";
+
 pub(crate) fn check(transition: &Transition<'_>, hazards: &mut Vec<Hazard>) {
-    if transition.wanted.cause == Cause::Files {
-        return;
-    }
+    let wanted = transition.wanted;
     for old in transition.outgoing().filter(|old| !old.submission.retired) {
-        let effects = lost_mounts(transition, old).into_iter().chain(downgrade(transition, old));
-        hazards.extend(effects.map(|effect| Hazard {
-            kind: HazardKind::Volumes,
-            object: old.name.clone(),
-            effect,
-            remedy: Some("to keep its data, edit the file and run that".to_owned()),
-        }));
+        let mut add = |effect, remedy: Option<&str>| {
+            let (kind, object, remedy) =
+                (HazardKind::Volumes, old.name.clone(), remedy.map(Into::into));
+            hazards.push(Hazard { kind, object, effect, remedy });
+        };
+        if wanted.cause != Cause::Files {
+            for effect in lost_mounts(transition, old) {
+                add(effect, Some("to keep its data, edit the file and run that"));
+            }
+        }
+        let is_refused = wanted.upgraded.contains(&old.name);
+        if is_refused || wanted.downgraded.contains(&old.name) {
+            let remedy = "keep the new image in corrected files, or restore a backup of the volume";
+            match downgrade(transition, old) {
+                Some(effect) if is_refused => add(effect, Some(remedy)),
+                Some(effect) => add(format!("{effect}, which the older image may not read"), None),
+                None => {}
+            }
+        }
     }
 }
 
@@ -51,9 +64,6 @@ fn lost_mounts(transition: &Transition<'_>, old: &App) -> Vec<String> {
 
 /// A program that has upgraded its data's format leaves files that its predecessor may damage.
 fn downgrade(transition: &Transition<'_>, old: &App) -> Option<String> {
-    if !transition.wanted.upgraded.contains(&old.name) {
-        return None;
-    }
     let images = |app: &App| BTreeSet::from_iter(app.submission.digests().into_values());
     let wanted = transition.wanted.apps.iter();
     let is_heir = |new: &&App| match transition.wanted(&old.name) {
@@ -62,5 +72,5 @@ fn downgrade(transition: &Transition<'_>, old: &App) -> Option<String> {
     };
     let mut heirs = wanted.filter(is_heir).filter(|new| images(new) != images(old));
     let volume = heirs.find_map(|new| old.common_volumes(new).pop_first())?;
-    Some(format!("the new image of {} may have upgraded the data in volume {volume}", old.name))
+    Some(format!("the new image of {} {UPGRADE_RISK} in volume {volume}", old.name))
 }

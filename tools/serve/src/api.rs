@@ -64,6 +64,8 @@ routes! {
         "List the revisions, oldest first";
     GET "/projects/{project}/revisions/{revision}", Read, get_revision = status::revision,
         "Follow the release of a revision";
+    GET "/projects/{project}/files", Read, get_files = lists::files,
+        "Read the files and variables of the last deployment, without secrets";
     GET "/projects/{project}/logs", Logs, get_logs = output::logs,
         "Read or follow the merged logs";
     GET "/projects/{project}/events", Read, list_events = output::events,

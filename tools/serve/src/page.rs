@@ -42,6 +42,7 @@ const ASSETS: &[(&str, &str)] = assets![
     "views/overview.js",
     "views/apps.js",
     "views/deploy.js",
+    "views/files.js",
     "views/nodes.js",
     "views/volumes.js",
     "views/objects.js",

@@ -11,7 +11,7 @@ use anyhow::Result;
 use crate::cli;
 use crate::ops::app::stop;
 use crate::ops::context::Context;
-use crate::ops::deploy::{self, reach, together};
+use crate::ops::deploy::{self, reach};
 use crate::ops::specs::foreign::ComposeOptions;
 use crate::ops::specs::from_image::{ImageOptions, with_env_files};
 use crate::ops::specs::{self, Input};
@@ -24,7 +24,7 @@ pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> R
     if !specs::are_several(&input.all()) {
         return rollout::finish(context, format, &deploy::run(context, &input, &options).await?);
     }
-    let rollouts = together::run(context, &input, &options).await?;
+    let rollouts = crate::ops::project::undo::run(context, &input, &options).await?;
     rollout::print_summary(&rollouts.outcomes);
     for spec in &rollouts.published {
         reach::report(context, spec).await;

@@ -1,6 +1,8 @@
 //! Shows a rollout: live lines on a terminal and one line per change otherwise, then the
 //! outcome as text, as JSON and as an exit code.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -24,17 +26,39 @@ pub fn show(detach: bool, timeout_s: u64) -> WaitOptions {
 /// Like [`show`], but as a log also on a terminal.
 #[must_use]
 pub fn show_lines(detach: bool, timeout_s: u64) -> WaitOptions {
-    WaitOptions { detach, timeout: Duration::from_secs(timeout_s), progress: Box::new(print_line) }
+    let log = RefCell::new(Log::default());
+    let progress = Box::new(move |app: &str, progress: Progress<'_>| {
+        log.borrow_mut().lines(app, progress).iter().for_each(|line| eprintln!("{line}"));
+    });
+    WaitOptions { detach, timeout: Duration::from_secs(timeout_s), progress }
 }
 
-fn print_line(app: &str, progress: Progress<'_>) {
-    match progress {
-        Progress::Ready { text } => eprintln!("{app}: {text}"),
-        Progress::Replica { elapsed, text, .. } => {
-            eprintln!("{:7.3} s  {}", elapsed.as_secs_f64(), text.trim_end());
+/// The lines of rollouts. A pod that keeps crashing would repeat its own.
+#[derive(Default)]
+struct Log {
+    /// By app: each state of a replica, and how often it has been a failure.
+    seen: BTreeMap<String, BTreeMap<String, u32>>,
+}
+
+impl Log {
+    fn lines(&mut self, app: &str, progress: Progress<'_>) -> Vec<String> {
+        match progress {
+            Progress::Ready { text } => vec![format!("{app}: {text}")],
+            Progress::Replica { elapsed, text, has_problem } => {
+                let (seen, text) = (self.seen.entry(app.into()).or_default(), text.trim_end());
+                let is_repeated = seen.contains_key(text) && seen.values().any(|count| *count > 0);
+                *seen.entry(text.into()).or_default() += u32::from(has_problem);
+                let line = || format!("{:7.3} s  {text}", elapsed.as_secs_f64());
+                Vec::from_iter((!is_repeated).then(line))
+            }
+            Progress::NoReplica { why } => vec![why.to_owned()],
+            Progress::End(_) => {
+                let all = self.seen.remove(app).into_iter().flatten();
+                let repeated = all.filter(|(_, count)| *count > 1);
+                repeated.map(|(text, count)| format!("{count:3} times  {text}")).collect()
+            }
+            Progress::Counts { .. } => Vec::new(),
         }
-        Progress::NoReplica { why } => eprintln!("{why}"),
-        Progress::Counts { .. } | Progress::End(_) => {}
     }
 }
 
@@ -93,7 +117,14 @@ fn print_failure(outcome: &Outcome) {
 /// Prints each app's outcome, and how to continue after a failure.
 pub fn print_summary(outcomes: &[Outcome]) {
     live::end();
-    outcomes.iter().for_each(print_failure);
+    let failures = outcomes.iter().filter(|it| matches!(it.outcome, End::Failed | End::Undecided));
+    let mut printed = BTreeSet::new();
+    for Outcome { reason, .. } in failures.clone().filter(|it| printed.insert(&it.reason)) {
+        match failures.clone().filter(|it| it.reason == *reason).count() {
+            1 => eprintln!("quelea: {reason}"),
+            count => eprintln!("quelea: {reason} ({count} apps)"),
+        }
+    }
     let width = outcomes.iter().map(|outcome| outcome.name().len()).max().unwrap_or(0);
     for outcome in outcomes {
         eprintln!("{:width$}  {}", outcome.name(), summary(outcome));
@@ -120,6 +151,7 @@ fn summary(outcome: &Outcome) -> String {
         End::Failed => "failed".into(),
         End::Undone => format!("failed and rolled back: {}", outcome.reason),
         End::Paused => format!("failed and paused: {}", outcome.reason),
+        End::Undecided if outcome.is_unwatched() => "submitted, and no longer watched".into(),
         End::Undecided => format!("still in progress, {ready} of {desired} ready"),
     }
 }
@@ -131,7 +163,7 @@ fn number(outcome: &Outcome, context: &Context) -> u8 {
         End::Paused => Code::Paused,
         // An undecided update has its own code even without `--detailed-exitcode`.
         End::Undecided if outcome.on_trial => return Code::Undecided as u8,
-        End::Undecided => Code::Undecided,
+        End::Undecided => outcome.code.unwrap_or(Code::Undecided),
         End::Failed => outcome.code.unwrap_or(Code::Failed),
         _ => return outcome.exit_code.unwrap_or(0),
     };
@@ -156,5 +188,17 @@ mod tests {
     fn exit_codes_are_combined() {
         let code = |codes: &[u8]| one_code(codes.iter().copied());
         assert_eq!((code(&[0, 0]), code(&[0, 3, 3]), code(&[3, 5])), (0, 3, 1));
+    }
+
+    #[test]
+    fn a_repeated_failure_is_printed_once_and_counted() {
+        let (mut log, mut lines) = (Log::default(), Vec::new());
+        for (text, has_problem) in [("web.0 running", false), ("web.0 exited: 1", true)].repeat(5) {
+            let elapsed = Duration::ZERO;
+            lines.extend(log.lines("shop/web", Progress::Replica { elapsed, text, has_problem }));
+        }
+        lines.extend(log.lines("shop/web", Progress::End(End::Undecided)));
+        assert_eq!(lines.len(), 3, "{lines:?}");
+        assert_eq!(lines[2], "  5 times  web.0 exited: 1");
     }
 }

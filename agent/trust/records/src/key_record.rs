@@ -190,6 +190,20 @@ impl Grants {
         Self { verbs, namespaces, reads_all: *reads_all, hides_logs: record.hides_logs }
     }
 
+    /// The right to deploy in those of these namespaces in which it has that right, and no other.
+    #[must_use]
+    pub fn deploying_in<'a>(&self, namespaces: impl Iterator<Item = &'a str>) -> Self {
+        let own = namespaces.filter(|namespace| self.allow(Verb::Deploy, Some(namespace)));
+        let (verbs, namespaces) =
+            (vec![Verb::Deploy.as_str().into()], own.map(str::to_owned).collect());
+        Self {
+            verbs: Some(verbs),
+            namespaces: Some(namespaces),
+            reads_all: false,
+            hides_logs: true,
+        }
+    }
+
     /// Whether neither verbs nor namespaces are restricted.
     pub(crate) fn are_unrestricted(&self) -> bool {
         self.verbs.is_none() && self.namespaces.is_none()

@@ -21,6 +21,7 @@ pub mod withdraw;
 mod work_tree;
 mod zone;
 
+use crate::release::revisions::Revisions;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
@@ -63,10 +64,19 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     let submissions = std::slice::from_ref(&submission);
     volumes.place(context, volumes::planned_apps(submissions)).await?;
     let app = App::wanted(submission);
-    let state = match change.set.left().next() {
-        Some(_) => State::read(context, change.namespaces()).await?,
-        None => State::around(context, &app).await?,
+    let revisions = Revisions::read(context, change.namespaces()).await?;
+    let last = newest(context, &source.spec.namespace, &source.spec.app).await?;
+    // A spec joins the history of its project. The default namespace holds many.
+    let has_project = match source.spec.namespace.as_str() {
+        "default" | records::backup::NAMESPACE => last.as_ref().is_some_and(|it| it.revision > 0),
+        _ => revisions.last().is_some(),
     };
+    let state = match has_project || change.set.left().next().is_some() {
+        true => State::read(context, change.namespaces()).await?,
+        false => State::around(context, &app).await?,
+    };
+    let is_revision =
+        has_project && !state.apps.get(&app.name).is_some_and(|it| it.has(&app.submission));
     let (cause, removals) = (Cause::Files, volumes.removals());
     let mut wanted = DesiredState { cause, apps: vec![app], removals, ..DesiredState::default() };
     for orphan in change.set.left().filter(|it| state.apps.contains_key(*it)) {
@@ -78,14 +88,19 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     }
     writers::inspect(context, &state, &mut wanted).await?;
     grants::stop_withdrawn(context, &state, &mut wanted).await?;
-    let release = Release::new(state, wanted);
+    crate::release::downgrades::of_files(context, &state, &mut wanted).await?;
+    let mut release = Release::new(state, wanted);
     // If the submission is the only write, its own refusal is early enough.
     if !volumes.changes.is_empty() || !release.plan.removals.is_empty() {
         release.check_conflicts(context).await?;
     }
     release.check(context, &args.compose.force)?;
     volumes.report(context);
-    store_sources(context, &change).await?;
+    context.reporter().before_writes();
+    if is_revision {
+        begin(context, (&change, &volumes), (&revisions, &mut release), &args.message).await?;
+    }
+    store_sources(context, &change, &release).await?;
     let ours = apply(context, &release, &volumes, options).await?.into_one()?;
     let outcome = wait(context, &ours, options).await?;
     if outcome.outcome == End::Served {
@@ -102,18 +117,38 @@ async fn apply(
     options: &WaitOptions,
 ) -> Result<Receipt> {
     let apps = Vec::from_iter(release.wanted.apps.iter().map(|app| app.submission.clone()));
-    let work = volumes.apply(context, &apps);
+    let work = volumes.apply(context, &apps, release.entry.as_ref());
     let preparation = Preparation { work, needs_stops: volumes.changes_files() };
     release.apply_after(context, preparation, Some(options.timeout)).await
 }
 
-/// The first writes of a change that has passed all checks. They affect no pod.
-async fn store_sources(context: &Context, change: &Change) -> Result<()> {
-    context.reporter().before_writes();
+/// The first writes of a change that has passed all checks. They affect no pod. A release that
+/// makes a revision writes its source objects itself.
+async fn store_sources(context: &Context, change: &Change, release: &Release) -> Result<()> {
     for upload in &change.uploads {
         upload.send(context).await.context("nothing was submitted")?;
     }
-    change.set.store(context).await.context("no app was submitted")
+    let stored = match release.objects.is_empty() {
+        true => change.set.store(context).await,
+        false => change.set.store_notes(context).await,
+    };
+    stored.context("no app was submitted")
+}
+
+/// Gives a release the project's next revision, and the writes that belong to that.
+async fn begin(
+    context: &Context,
+    (change, volumes): (&Change, &VolumePlan),
+    (revisions, release): (&Revisions, &mut Release),
+    message: &str,
+) -> Result<()> {
+    // There is nothing to go back to before the first revision.
+    if revisions.current(&release.state.members()) > 0 {
+        release.objects = change.set.changes()?;
+    }
+    revisions.begin(context, release, message).await?;
+    release.entry.iter_mut().for_each(|entry| entry.edited_volumes = volumes.edited());
+    Ok(())
 }
 
 /// A spec as a node needs it before its images are resolved.
@@ -233,6 +268,8 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
     let known_notes = bases.first().map(|before| before.notes.clone()).unwrap_or_default();
     let options = ComposeOptions { known_notes, ..options };
     let mut change = specs::change(&what, &options, reporter)?;
+    set.check_authors(context, (&what, &options), &change).await?;
+    set.keep_files(args, &change)?;
     change.pin_configs(reporter)?;
     change.sources.iter_mut().for_each(|source| source.images.clone_from(&images.records));
     content::pin(context, &mut change).await?;

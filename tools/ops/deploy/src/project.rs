@@ -1,11 +1,14 @@
 //! Commands on what is deployed. A [`Project`] is the apps of a file, or of a namespace.
 
+mod completeness;
 pub mod history;
 pub mod lifecycle;
 mod rollback;
 pub mod run_once;
 pub mod scale;
 mod several;
+pub mod status;
+pub mod undo;
 
 use std::time::Duration;
 

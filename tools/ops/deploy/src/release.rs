@@ -4,11 +4,16 @@
 
 mod apply;
 mod commit;
+pub mod downgrades;
+pub mod edits;
 mod local;
+pub mod objects;
 pub mod revisions;
 mod rollouts;
+pub mod snapshot;
 mod stage;
 mod state;
+pub mod verdict;
 mod watch;
 pub mod writers;
 
@@ -37,6 +42,8 @@ pub struct Release {
     pub wanted: DesiredState,
     pub plan: Plan,
     pub values: Vec<ValueChange>,
+    /// The stored source objects that it changes.
+    pub objects: Vec<objects::ObjectChange>,
     /// The project's revision that it makes.
     pub entry: Option<Entry>,
     pub on_failure: OnFailure,
@@ -50,7 +57,16 @@ impl Release {
     pub fn new(state: State, wanted: DesiredState) -> Self {
         let plan = planner::plan(&state.versions(), &wanted);
         let (values, on_failure) = Default::default();
-        Self { state, wanted, plan, values, entry: None, on_failure, restores: None }
+        Self {
+            state,
+            wanted,
+            plan,
+            values,
+            objects: Vec::new(),
+            entry: None,
+            on_failure,
+            restores: None,
+        }
     }
 
     /// Plans the submission of one stored version.
@@ -184,7 +200,11 @@ impl Release {
 
     pub(super) fn namespaces(&self) -> BTreeSet<&str> {
         let values = self.values.iter().map(|change| change.value.namespace.as_str());
-        self.apps().map(|app| split_namespace(app).0).chain(values).collect()
+        self.apps()
+            .map(|app| split_namespace(app).0)
+            .chain(values)
+            .chain(self.objects.iter().map(objects::ObjectChange::namespace))
+            .collect()
     }
 
     pub(super) fn overlaps(&self, other: &Report) -> bool {

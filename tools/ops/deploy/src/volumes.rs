@@ -23,6 +23,7 @@ pub mod mounted;
 pub mod named;
 pub mod network;
 pub mod placement;
+pub mod receipt;
 pub mod remove;
 pub mod resize;
 pub mod restore;

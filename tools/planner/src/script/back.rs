@@ -9,9 +9,6 @@ use super::versions::Versions;
 use super::{Change, OnFailure, Part, Request};
 use crate::{App, Cause, DesiredState, Removal, has_left, is_same_version, restored};
 
-/// With the value `safe`, this label says that the previous image can read what the app writes.
-const DOWNGRADE_LABEL: &str = "quelea.downgrade";
-
 /// The reasons not to go back.
 #[derive(Default)]
 pub(super) struct Obstacles {
@@ -54,11 +51,7 @@ pub(super) fn plan(
         return (Vec::new(), Obstacles { general, ..Obstacles::default() });
     }
 
-    // A job's old version does not run again once the new one has completed.
-    let may_upgrade = |spec: &sched::Spec| {
-        spec.kind != Kind::Job && spec.labels.get(DOWNGRADE_LABEL).is_none_or(|it| it != "safe")
-    };
-    let upgraded = deployed.iter().filter(|app| app.spec.as_ref().is_none_or(may_upgrade));
+    let upgraded = deployed.iter().filter(|app| app.may_upgrade_data());
     wanted.upgraded =
         upgraded.map(|app| app.name.clone()).filter(|it| touched.contains(it)).collect();
     let hazards = crate::plan(&deployed, &wanted).hazards.into_iter();

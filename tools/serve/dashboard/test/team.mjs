@@ -4,7 +4,7 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { writeFileSync } from 'node:fs';
+import { mkdirSync, writeFileSync } from 'node:fs';
 import { act, browser, follow, isAccessible, newPage, quelea, run, sees } from './browser.mjs';
 import { ISSUER, PASSWORD, SECRET, startProvider } from './provider.mjs';
 
@@ -22,7 +22,7 @@ const compose = (version, volume) => `services:
 volumes: { ${volume}: }
 `;
 
-await quelea('flock operator add devs --verb deploy,secret --namespace desk,phone --out team/devs');
+await quelea('flock operator add devs --verb deploy,secret --namespace desk,phone,shop --out team/devs');
 await quelea('flock operator add viewer --read-only --out team/viewer');
 await run('openssl', ...('req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -keyout team/key.pem ' +
   '-out team/certificate.pem').split(' '));
@@ -69,17 +69,17 @@ async function work(user, project, width) {
 
   await follow(page, '#menu', 'Deploy');
   await page.getByLabel('Project').fill(project);
-  await page.locator('textarea').fill('services: { web: { image: hello, cpus: many } }');
+  await page.locator('textarea[name=text]').fill('services: { web: { image: hello, cpus: many } }');
   await press(page, 'Plan');
   await sees(page, '#refusal', /compose.yaml:1.*many/s);
-  await page.locator('textarea').fill(compose(1, project));
+  await page.locator('textarea[name=text]').fill(compose(1, project));
   await press(page, 'Plan');
   await sees(page, '#plan', /web new.*"hello"/s);
   await press(page, 'Apply');
   await sees(page, '#release h2', 'Revision 1 succeeded');
   await isAccessible(page, 'release');
 
-  await page.locator('textarea').fill(compose(2, `${project}-new`));
+  await page.locator('textarea[name=text]').fill(compose(2, `${project}-new`));
   await press(page, 'Plan');
   await sees(page, '#plan tr', /VERSION.*"1".*"2"/s);
   await sees(page, '.hazard', `in place of volume ${project}/${project}`);
@@ -90,7 +90,7 @@ async function work(user, project, width) {
   await press(page, 'Apply');
   await sees(page, '#release h2', 'Revision 2 succeeded');
 
-  await page.locator('textarea').fill(compose(3, `${project}-new`));
+  await page.locator('textarea[name=text]').fill(compose(3, `${project}-new`));
   await press(page, 'Plan');
   await press(page, 'Apply');
   await sees(page, '#release h2', 'Revision 3 succeeded');
@@ -118,6 +118,49 @@ await work('ann', 'desk', 1440);
 console.error('ok: on a desktop');
 await work('bob', 'phone', 390);
 console.error('ok: on a phone');
+
+// A project that was deployed from files is edited, pauses, and is left by the page's advice.
+mkdirSync(`${SCRATCH}/shop`);
+writeFileSync(`${SCRATCH}/shop/.env`, 'GREETING=hello-from-env\nUNUSED_TOKEN=hunter2\n');
+writeFileSync(`${SCRATCH}/shop/site.conf`, 'version 1\n');
+writeFileSync(`${SCRATCH}/shop/compose.yaml`, `# Written by hand.
+name: shop
+services:
+  web:
+    image: hello
+    command: []
+    restart: always
+    environment: { GREETING: "\${GREETING}" }
+    volumes: ["./site.conf:/etc/site.conf:ro"]
+    deploy: { update_config: { monitor: 1s, failure_action: pause } }
+`);
+await quelea(`run ${SCRATCH}/shop/compose.yaml`);
+const editor = await signIn('ann', 1440);
+await editor.goto(`${URL}/#/apps/shop`);
+await follow(editor, '.title', 'Edit');
+const written = await editor.getByLabel('compose.yaml').inputValue();
+assert.match(written, /^# Written by hand/);
+assert.equal(await editor.getByLabel('Variables').inputValue(), 'GREETING=hello-from-env');
+assert.equal(await editor.getByLabel('Path').inputValue(), 'site.conf');
+await editor.getByLabel('compose.yaml').fill(written.replace('command: []', 'command: [--crash]'));
+await editor.locator('fieldset textarea').fill('version 2\n');
+await editor.getByLabel('Message for the history').fill('try a flag');
+await isAccessible(editor, 'editor');
+await press(editor, 'Plan');
+await sees(editor, '#plan', /config \S*site.conf/);
+await press(editor, 'Apply');
+await sees(editor, '#release h2', 'Revision 2 paused');
+await follow(editor, '#release', 'History and rollback');
+await sees(editor, '#history', 'try a flag');
+await sees(editor, '#verdict', /Revision 2 paused.*--revision 1/s);
+await isAccessible(editor, 'paused');
+await act(editor, '#verdict', 'Go back', 'quelea rollback shop/ --revision 1');
+await sees(editor, '#history tr', /served.*rollback to revision 1/s);
+await follow(editor, '.title', 'Edit');
+await editor.reload();
+assert.equal(await editor.getByLabel('compose.yaml').inputValue(), written);
+await editor.close();
+console.error('ok: an edit, a paused release and its advice');
 
 const stranger = await signIn('eve', 1440);
 await sees(stranger, 'body', 'eve@example.com is in no group that has a role');

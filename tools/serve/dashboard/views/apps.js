@@ -1,12 +1,13 @@
 // Projects and apps: state, pods, specs, history, logs and a terminal.
 
 import { action, actions, commandLine, field } from '../actions.js';
-import { search, view } from '../api.js';
+import { get, search, view } from '../api.js';
 import { usage } from '../charts.js';
 import { ago, badge, byName, code, count, facts, h, joined, link, named, note, show, table, time, toned } from '../dom.js';
 import { allApps, appState, flock, isHealthy, serving } from '../flock.js';
 import { address, columns, filter, live, matches, onLeave, section, source, tabs, title } from '../page.js';
 import { eventList, logSearch } from './activity.js';
+import { advice, stateBadge } from './deploy.js';
 
 const restarts = (app) => app.pods.reduce((sum, pod) => sum + pod.restarts, 0);
 const serves = (pod) => pod.ready && pod.node_alive;
@@ -66,8 +67,9 @@ function revisions(name) {
       Revision: (it) => it.revision,
       Time: (it) => time(it.at_ms),
       By: (it) => it.operator,
-      Result: (it) => outcome(it.ended),
-      Change: (it) => (it.restores == null ? changes(it) : `rollback to revision ${it.restores}`),
+      Result: (it) => (it.state === 'succeeded' ? outcome(it.ended) : stateBadge(it.state)),
+      Change: (it) => [it.message && h('div', {}, h('strong', {}, it.message)),
+        it.restores == null ? changes(it) : `rollback to revision ${it.restores}`],
       Action: flock.may.deploy &&
         ((it) => it !== all.at(-1) && action('deploy', 'Return to this', ['rollback', name, '--revision', it.revision])),
     })));
@@ -81,6 +83,8 @@ function project(namespace, tab) {
   return [
     title(`Project ${namespace}`, flock.may.deploy && h('a', { href: `#/deploy/${namespace}`, class: 'button' }, 'Edit'),
       actions(button('Restart', 'restart'), button('Stop', 'stop'), button('Start', 'start'), button('Roll back', 'rollback'))),
+    h('div', { id: 'verdict' }, source(() => get(`/api/v1/projects/${namespace}`), 3000)((it) => it.state !== 'succeeded' && [
+      h('p', {}, `Revision ${it.revision} `, stateBadge(it.state), ` ${it.reason}`), advice(it)])),
     tabs(`apps/${namespace}/_`, tab, {
       Apps: () => [
         section('apps', false, live(() => appTable(own()))),

@@ -1,10 +1,12 @@
 // @ts-check
 // Deploys a project: its text, the plan with its hazards, and the release.
 
+import { action, actions } from '../actions.js';
 import { get, request, search, sleep } from '../api.js';
 import { badge, code, count, h, link, note, show, table } from '../dom.js';
 import { flock } from '../flock.js';
 import { onLeave, section, title } from '../page.js';
+import { edit, empty, load, upload } from './files.js';
 
 /**
  * @typedef {{ key: string, before: string | null, after: string | null }} Change
@@ -13,11 +15,11 @@ import { onLeave, section, title } from '../page.js';
  * @typedef {{ name: string, message: string }} Hazard
  * @typedef {{ revision: number, apps: AppPlan[], hazards: Hazard[], problems: string[], notes: string[] }} Plan
  * @typedef {{ name: string, state: string, reason: string, ready: number, desired: number }} AppStatus
- * @typedef {{ revision: number, state: string, reason: string, apps: AppStatus[], notes: string[] }} Status
- * @typedef {{ project: string, text: string, remove_orphans: string }} Draft
+ * @typedef {{ revision: number, state: string, reason: string, next_step: string, apps: AppStatus[], notes: string[] }} Status
+ * @typedef {{ project: string, body: string, type: string, message: string, remove_orphans: string }} Draft
  */
 
-/** The texts that were deployed or planned since the page was loaded. They may hold secrets. */
+/** The files that were deployed or planned since the page was loaded. They may hold secrets. */
 const drafts = new Map();
 /** @type {Record<string, [string, string]>} */
 const STATES = {
@@ -26,18 +28,41 @@ const STATES = {
 };
 
 /** @param {string} state */
-const stateBadge = (state) => badge(...(STATES[state] ?? ['muted', state]));
+export const stateBadge = (state) => badge(...(STATES[state] ?? ['muted', state]));
 /** @param {string[]} notes */
 const notesOf = (notes) => notes.length > 0 && h('pre', {}, notes.join('\n'));
 /** @param {any} error */
 const failure = (error) => [h('pre', { class: 'bad', role: 'alert' }, error.message), notesOf(error.notes ?? [])];
+
+/**
+ * The keys of a config file's versions have hashes as names, and become one row.
+ * @param {Change[]} changes
+ */
+function readable(changes) {
+  const config = (/** @type {Change} */ it) => /\.configs\.(.+)\.v-[0-9a-f]{12}/.exec(it.key)?.[1];
+  const rows = [...Map.groupBy(changes, config)].flatMap(([name, all]) => (name === undefined ? all : {
+    key: `config ${name}`,
+    before: all.some((it) => it.before != null) ? 'former text' : null,
+    after: all.some((it) => it.after != null) ? 'new text' : null,
+  }));
+  return rows.toSorted((a, b) => Number(b.key.endsWith('.image')) - Number(a.key.endsWith('.image')));
+}
+
+/**
+ * The next step after a failure, with a button for the rollback that it names.
+ * @param {Status} status
+ */
+export function advice({ next_step }) {
+  const words = /`quelea (rollback [^`]+)`/.exec(next_step)?.[1].split(' ');
+  return [next_step && h('p', {}, `Next: ${next_step}`), words && actions(action('deploy', 'Go back', words))];
+}
 
 /** @param {AppPlan} app */
 function diff(app) {
   const pods = `${count(app.pods_start, 'pod')} to start, ${app.pods_end} to end, ${app.pods_stay} to stay`;
   return [
     h('h3', {}, app.name, ' ', app.is_new && badge('good', 'new'), h('small', {}, ` ${pods}`)),
-    table(app.changes, 'Its spec stays the same.', {
+    table(readable(app.changes), 'Its spec stays the same.', {
       Key: (/** @type {Change} */ it) => code(it.key),
       Before: !app.is_new && ((/** @type {Change} */ it) => it.before != null && h('del', {}, it.before)),
       After: (/** @type {Change} */ it) => it.after != null && h('ins', {}, it.after),
@@ -65,6 +90,7 @@ function progress(project, status) {
   return [
     h('h2', {}, `Revision ${status.revision} `, stateBadge(status.state)),
     h('p', { role: 'status' }, status.reason),
+    advice(status),
     table(status.apps, 'None.', {
       App: (/** @type {AppStatus} */ it) => link(`apps/${project}/${it.name}`, it.name),
       State: (/** @type {AppStatus} */ it) => stateBadge(it.state),
@@ -84,33 +110,35 @@ function progress(project, status) {
  * @param {number} revision the one that the plan is based on
  * @param {string} force
  */
-async function apply(result, { project, text, remove_orphans }, revision, force) {
+async function apply(result, { project, body, type, message, remove_orphans }, revision, force) {
   const release = section('release', false, note('Deploying…'));
   result.replaceChildren(release);
   const base = `/api/v1/projects/${project}`;
-  const path = `${base}/deploy${search({ force, remove_orphans })}`;
+  const path = `${base}/deploy${search({ force, remove_orphans, message })}`;
   /** @type {Status} */
-  let status = await (await request('POST', path, text, { 'if-match': `"${revision}"` })).json();
+  let status = await (await request('POST', path, body, { 'content-type': type, 'if-match': `"${revision}"` })).json();
   const followed = status.revision === revision ? base : `${base}/revisions/${status.revision}`;
   const { notes } = status;
   while (release.isConnected) {
     show(release, progress(project, { ...status, notes }));
-    if (status.state !== 'progressing') return;
+    if (status.state !== 'progressing') break;
     await sleep(700);
     status = await get(followed).catch((error) => ({ ...status, reason: error.message }));
   }
+  return status.state;
 }
 
 /**
  * @param {HTMLElement} result
  * @param {Draft} draft
+ * @param {() => void} onSuccess
  */
-async function plan(result, draft) {
+async function plan(result, draft, onSuccess) {
   const waiting = section('plan', false, note('Planning…'));
   result.replaceChildren(waiting);
   const path = `/api/v1/projects/${draft.project}/plan${search({ remove_orphans: draft.remove_orphans })}`;
   /** @type {Plan} */
-  const found = await (await request('POST', path, draft.text)).json();
+  const found = await (await request('POST', path, draft.body, { 'content-type': draft.type })).json();
   // The text was edited meanwhile.
   if (!waiting.isConnected) return;
   const form = h('form', {},
@@ -120,7 +148,7 @@ async function plan(result, draft) {
   form.onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
     const force = new FormData(form).getAll('force').join(',');
-    apply(result, draft, found.revision, force).catch((error) => fail(result, error));
+    apply(result, draft, found.revision, force).then((state) => state === 'succeeded' && onSuccess()).catch((error) => fail(result, error));
   };
   result.replaceChildren(section('plan', 'Plan', found.apps.map(diff), notesOf(found.notes), form));
   result.scrollIntoView({ block: 'nearest' });
@@ -134,46 +162,34 @@ function fail(result, error) {
   result.replaceChildren(section('refusal', error.code === 'release_failed' ? 'Failed' : 'Not deployed', failure(error)));
 }
 
-/**
- * The specs that a project runs, as one text.
- * @param {string} project
- */
-async function specs(project) {
-  /** @type {{ name: string }[]} */
-  const apps = await get(`/api/v1/apps${search({ project })}`);
-  const texts = [];
-  for (const { name } of apps) texts.push((await get(`/api/v1/projects/${project}/apps/${name}`)).spec.trim());
-  return texts.join('\n---\n');
-}
-
 /** @param {string} [project] the one to edit */
 export function deploy(project) {
   if (!flock.may.deploy) return [title('Deploy'), note('Your key or link cannot deploy.')];
   const name = h('input', { name: 'project', required: '', pattern: '[a-z0-9]([a-z0-9\\-]*[a-z0-9])?', value: project, autocapitalize: 'off' });
-  const text = h('textarea', { name: 'text', required: '', rows: 16, spellcheck: 'false', autocapitalize: 'off', wrap: 'off' });
+  const message = h('input', { name: 'message', maxlength: 200 });
   const orphans = h('input', { type: 'checkbox' });
-  const [result, origin] = [h('div', {}), h('div', {})];
+  const [result, fields] = [h('div', {}), h('div', { class: 'editor' })];
+  let read = edit(fields, drafts.get(project ?? '') ?? empty());
   const form = h('form', { class: 'editor' },
     h('label', {}, 'Project', name),
-    h('label', {}, 'A Compose file, Kubernetes objects or specs', text),
-    origin,
-    h('label', { class: 'check' }, orphans, 'Delete the apps that have left this text'),
+    fields,
+    h('label', {}, 'Message for the history', message),
+    h('label', { class: 'check' }, orphans, 'Delete the apps that have left these files'),
     h('button', { class: 'primary' }, 'Plan'));
   // A plan is of one text, so it must not be applied after an edit.
   form.oninput = () => result.querySelector('#plan')?.remove();
   form.onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
-    drafts.set(name.value, text.value);
-    const draft = { project: name.value, text: text.value, remove_orphans: orphans.checked ? 'true' : '' };
-    plan(result, draft).catch((error) => fail(result, error));
+    const draft = { project: name.value, ...upload(read()), message: message.value, remove_orphans: orphans.checked ? 'true' : '' };
+    plan(result, draft, () => (isEdited = false)).catch((error) => fail(result, error));
   };
-  onLeave(() => text.value && drafts.set(name.value, text.value));
-  text.value = drafts.get(project ?? '') ?? '';
-  if (project && !text.value) {
-    specs(project).then((all) => {
-      text.value ||= all;
-      show(origin, all && note('These are the specs that run. If they come from a file elsewhere, change it too.'));
-    }, (error) => fail(result, error));
+  const hasText = () => Object.values(read().files).some(Boolean);
+  let isEdited = false;
+  fields.oninput = () => (isEdited = true);
+  // Unedited files are read again, because a rollback changes them.
+  onLeave(() => (isEdited && hasText() ? drafts.set(name.value, read()) : drafts.delete(name.value)));
+  if (project && !hasText()) {
+    load(project).then((files) => hasText() || (read = edit(fields, files)), (error) => fail(result, error));
   }
   return [title('Deploy'), section('editor', false, form), result];
 }

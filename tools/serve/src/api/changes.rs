@@ -1,6 +1,8 @@
 //! Changes of apps. Each is submitted as by `--detach`, so the flock finishes it without the
 //! service; waiting only reads.
 
+use ops_deploy::project::undo;
+use ops_deploy::release::verdict::Verdict;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -204,8 +206,17 @@ async fn submit_and_wait(
     if matches!(status.state, State::Progressing | State::Succeeded) {
         return Ok(Progress(status));
     }
-    let Status { state, reason, notes, .. } = status;
-    let message = format!("the change of {} {}: {reason}", call.project(), state.outcome());
+    let Status { state, reason: cause, next_step, mut notes, .. } = status;
+    let mut verdict = Verdict { state, cause, next_step, ..Verdict::default() };
+    if let Some(revision) = subject.revision.filter(|_| state == State::Failed) {
+        let options = WaitOptions { detach: false, ..options() };
+        let back = Box::pin(undo::edits(&call.context, call.project(), revision, &options)).await?;
+        if back.is_some_and(|outcomes| outcomes.iter().all(Outcome::is_success)) {
+            verdict.next_step = format!("revision {} has restored the former files", revision + 1);
+        }
+        notes.extend(call.notes());
+    }
+    let message = verdict.summary(&format!("the change of {}", call.project()));
     Err(Problem { notes, ..Problem::new(Reason::ReleaseFailed, message) }.into())
 }
 

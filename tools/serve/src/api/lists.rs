@@ -3,6 +3,7 @@
 use anyhow::Result;
 use axum::Json;
 use client::types;
+use ops_deploy::deploy::sources::files::{self, ProjectFiles};
 use records::Grants;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -101,6 +102,9 @@ pub(super) struct Revision {
     person: String,
     /// As in `quelea app history`, such as `served`, `undone` or `paused`.
     result: String,
+    state: super::status::State,
+    /// Why it has not succeeded, or not yet.
+    reason: String,
     message: String,
     /// For a rollback, the revision that it has restored.
     restores: Option<u64>,
@@ -202,8 +206,15 @@ pub(super) async fn revisions(call: &Call, _: NoQuery, (): ()) -> Result<Json<Ve
         key: it.operator,
         person: it.person,
         result: it.ended,
+        state: it.state,
+        reason: it.cause,
         message: it.message,
         restores: it.restores,
     });
     Ok(Json(revisions.collect()))
+}
+
+pub(super) async fn files(call: &Call, _: NoQuery, (): ()) -> Result<Json<ProjectFiles>> {
+    let none = || missing(format!("no files of project {} are stored", call.project()));
+    files::read(&call.context, call.project()).await?.map(Json).ok_or_else(none)
 }

@@ -45,6 +45,9 @@ pub(super) struct LogQuery {
     /// Put the time before each line.
     #[serde(default)]
     timestamps: bool,
+    /// The logs of the pods before the present ones, such as a job that has failed.
+    #[serde(default)]
+    previous: bool,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -132,6 +135,7 @@ async fn query(call: &Call, of: &LogQuery) -> Result<logs::Query> {
         tail: of.tail.or(of.since_ms.is_none().then_some(TAIL_DEFAULT)).map(|it| it as usize),
         since: of.since_ms.map(ops_context::text::time),
         timestamps: of.timestamps,
+        previous: of.previous,
         streams: Some(call.server.streams.clone()),
         ..logs::Query::default()
     })

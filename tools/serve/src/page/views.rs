@@ -133,6 +133,7 @@ async fn read(context: &Context, caller: &Caller, view: View, of: Parameters) ->
                 let apps = it.apps.iter().map(|(app, it)| (app.clone(), version(it, caller)));
                 json!({
                     "revision": it.revision, "at_ms": it.at_ms, "operator": actor(&it.operator, &it.person),
+                    "state": it.state, "message": it.message,
                     "ended": it.ended, "restores": it.restores, "apps": Value::from_iter(apps),
                 })
             });

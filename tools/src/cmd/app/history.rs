@@ -52,6 +52,10 @@ fn per_app(revision: &Revision, text: fn(&Version) -> &String) -> String {
 pub(crate) async fn history(context: &Context, format: Format, app: &str) -> Result<()> {
     if let Some(project) = Project::find(context, app).await? {
         let revisions = project.history(context).await?;
+        if let Some(last) = revisions.last().filter(|it| !it.next_step.is_empty()) {
+            let Revision { revision, state, cause, next_step, .. } = last;
+            context.note(format!("revision {revision} {}: {cause}\n{next_step}", state.phrase()));
+        }
         return output::list(format, &revisions, PROJECT_COLUMNS, |it| it.revision.to_string());
     }
     let versions = history::history(context, app).await?;

@@ -27,6 +27,7 @@ pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Resu
                     pods(&view.plan)
                 );
                 view.mounts.iter().for_each(|mount| println!("  mount {mount}"));
+                view.publishes.iter().for_each(|address| println!("  publish {address}"));
             }
         }
     }

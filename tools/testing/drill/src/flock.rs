@@ -192,7 +192,7 @@ impl Flock {
         Ok(())
     }
 
-    fn command(&self, program: &Path) -> Command {
+    pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.current_dir(&self.dir).stdin(Stdio::null()).env_clear();
         let mut path = self.quelea.with_file_name("").into_os_string();

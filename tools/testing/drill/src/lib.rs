@@ -15,5 +15,6 @@ pub mod script;
 pub mod setting;
 pub mod shrink;
 pub mod step;
+pub mod team;
 pub mod view;
 mod witness;

@@ -22,6 +22,7 @@ Usage: cargo xtask drill [--release] [OPTIONS]
   --binaries DIR      Test the quelea and quelead of this directory
   --backups           Also play backups, restores, recoveries and a failing repository
   --racks             Play outages and maintenance of racks instead, on six nodes
+  --team              Play a team instead, which deploys by the command line, HTTP and Git
   --start SEED        The first seed [default: from the clock]
   --seeds COUNT       Number of seeds; each gets a new flock [default: 4]
   --steps COUNT       Steps of each seed [default: 40]
@@ -48,7 +49,7 @@ fn main() -> Result<ExitCode> {
     let mut campaign = Campaign { setup, flocks: 2, replays_max: 12, out: "target/drill".into() };
     let (mut start, mut seeds, mut steps) = (UNIX_EPOCH.elapsed()?.as_secs() * 1000, 4, 40);
     let (mut games, mut parser) = (Vec::new(), lexopt::Parser::from_env());
-    let mut is_on_racks = false;
+    let (mut is_on_racks, mut is_team) = (false, false);
     while let Some(argument) = parser.next()? {
         match argument {
             Long("binaries") => campaign.setup.binaries = std::path::absolute(parser.value()?)?,
@@ -59,6 +60,7 @@ fn main() -> Result<ExitCode> {
                 )
             }
             Long("racks") => is_on_racks = true,
+            Long("team") => is_team = true,
             Long("start") => start = parser.value()?.parse()?,
             Long("seeds") => seeds = parser.value()?.parse()?,
             Long("steps") => steps = parser.value()?.parse()?,
@@ -86,6 +88,15 @@ fn main() -> Result<ExitCode> {
         }
     }
     ensure!(campaign.flocks.min(seeds).min(steps) > 0, "a count must be at least 1");
+    fs::create_dir_all(&campaign.out)?;
+    cancel_on_signal()?;
+    if is_team {
+        let seeds = start..start.saturating_add(seeds as u64);
+        let report =
+            drill::team::run(&campaign.setup, seeds, (steps, campaign.flocks), &campaign.out);
+        println!("{}", serde_json::to_string(&report)?);
+        return Ok(if report.violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+    }
     if games.is_empty() {
         let generate = match campaign.setup.restic {
             _ if is_on_racks => generator::steps_on_racks,
@@ -95,8 +106,6 @@ fn main() -> Result<ExitCode> {
         let game = |seed| (format!("seed-{seed}"), generate(seed, steps));
         games.extend((start..=u64::MAX).take(seeds).map(game));
     }
-    fs::create_dir_all(&campaign.out)?;
-    cancel_on_signal()?;
     let report = campaign.run(&games);
     println!("{}", serde_json::to_string(&report)?);
     let has_passed = report.violations == 0 && report.games == games.len();

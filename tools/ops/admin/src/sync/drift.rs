@@ -1,6 +1,8 @@
 //! Compares a project with the plan of a commit.
 
 use anyhow::Result;
+use ops_deploy::project::status::{self, Subject};
+use ops_deploy::release::verdict::State;
 
 use ops_context::context::Context;
 use ops_deploy::app::changes;
@@ -18,7 +20,7 @@ pub(super) struct Drift {
 }
 
 pub(super) async fn find(context: &Context, preview: &Preview) -> Result<Drift> {
-    let (mut differences, mut is_settled) = (Vec::new(), true);
+    let mut differences = Vec::new();
     let mut restoring = Vec::new();
     for view in &preview.apps {
         let mut add = |text: &str| differences.push(format!("{} {text}", view.app));
@@ -36,10 +38,14 @@ pub(super) async fn find(context: &Context, preview: &Preview) -> Result<Drift> 
         } else if !view.values.is_empty() {
             add(&format!("has another value of {}", view.values.join(", ")));
         }
-        is_settled &= app.status.is_some_and(|it| {
-            let is_done = it.phase.is_settled();
-            (is_done || it.desired == 0) && it.fault.is_empty() && !it.on_trial && !it.is_degraded()
-        });
+    }
+    let mut is_settled = false;
+    if let Some(view) = preview.apps.first().filter(|_| differences.is_empty()) {
+        let generations = preview.apps.iter().map(|view| (view.app.clone(), 0)).collect();
+        let subject = Subject { generations, after: u64::MAX, ..Subject::default() };
+        let status =
+            status::read(context, &view.namespace, &subject, &mut Default::default()).await?;
+        is_settled = status.verdict.state == State::Succeeded;
     }
     Ok(Drift { differences, is_settled, restoring })
 }

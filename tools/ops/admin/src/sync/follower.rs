@@ -1,5 +1,9 @@
 //! One pass: fetch the branch, then deploy its commit or compare the project with it.
 
+use ops_deploy::deploy::together::Rollouts;
+use ops_deploy::project::status::Subject;
+use ops_deploy::project::{self, undo};
+use ops_deploy::release::verdict::{State as ReleaseState, Verdict as ReleaseVerdict};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +19,8 @@ use ops_context::failure::Code;
 use ops_context::input;
 use ops_context::redact;
 use ops_context::report::Silent;
-use ops_deploy::app::outcome::Outcome;
 use ops_deploy::app::wait::WaitOptions;
-use ops_deploy::deploy::{plan, together};
+use ops_deploy::deploy::plan;
 
 /// A plan asks registries, which limit requests. While neither the commit nor the project changes,
 /// only a problem is planned again, after gaps that double up to this many passes.
@@ -186,8 +189,8 @@ impl Follower {
         context.note(format!("{}: deploying {}", status.project, release.input.message));
         status.begin(digest);
         status.save(context).await?;
-        let failure = match together::run(context, &release.input, wait).await {
-            Ok(rollouts) => failure_of(&rollouts.outcomes),
+        let failure = match undo::run(context, &release.input, wait).await {
+            Ok(rollouts) => failure_of(context, &status.project, &rollouts).await,
             Err(error) => Some((format!("{error:#}"), false)),
         };
         let Some((error, is_final)) = failure else {
@@ -211,14 +214,30 @@ impl Follower {
 }
 
 /// What has failed, and whether that was the release rather than the connection to the flock.
-fn failure_of(outcomes: &[Outcome]) -> Option<(String, bool)> {
-    let mut failures = Vec::from_iter(outcomes.iter().filter(|it| !it.is_success()));
-    // The apps that were only undone with the failed one share their reason. An alert is short, so
-    // that one comes last.
-    failures.sort_by_key(|it| outcomes.iter().filter(|other| other.reason == it.reason).count());
-    let lines = Vec::from_iter(failures.iter().map(|it| format!("{}: {}", it.app, it.reason)));
-    let is_final = failures.iter().any(|it| it.code != Some(Code::Unreachable));
-    (!lines.is_empty()).then(|| (lines.join("\n"), is_final))
+async fn failure_of(
+    context: &Context,
+    project: &str,
+    rollouts: &Rollouts,
+) -> Option<(String, bool)> {
+    let failed = rollouts.outcomes.iter().find(|it| !it.is_success())?;
+    let subject = Subject { revision: rollouts.revision, ..Subject::default() };
+    match project::status::read(
+        &context.after_failover(),
+        project,
+        &subject,
+        &mut Default::default(),
+    )
+    .await
+    {
+        Ok(project::status::Status { revision, verdict, .. })
+            if verdict.state != ReleaseState::Succeeded =>
+        {
+            // Its next step would be drift.
+            let verdict = ReleaseVerdict { next_step: String::new(), ..verdict };
+            Some((verdict.summary(&format!("revision {revision}")), true))
+        }
+        _ => Some((format!("{}: {}", failed.app, failed.reason), !failed.is_unwatched())),
+    }
 }
 
 fn refused(commit: &str, error: &anyhow::Error) -> Verdict {

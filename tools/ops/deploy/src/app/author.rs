@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use gossip::Record;
+use records::Keyring;
 use records::Submission;
 
 use ops_context::context::Context;
@@ -14,7 +15,8 @@ fn depends_on_rights(app: &Submission) -> bool {
 
 /// What all lists allow, where an empty one allows everything. An author can write any list into
 /// its own submission, so none of them may widen another.
-fn intersection(own: &str, lists: &[&[String]]) -> Vec<String> {
+#[must_use]
+pub fn intersection(own: &str, lists: &[&[String]]) -> Vec<String> {
     let Some(first) = lists.iter().find(|list| !list.is_empty()) else { return Vec::new() };
     let in_all = |name: &String| lists.iter().all(|list| list.is_empty() || list.contains(name));
     let others = first.iter().filter(|name| name.as_str() != own && in_all(name));
@@ -36,6 +38,13 @@ pub async fn keep_limits(context: &Context, app: Submission, last: &Record) -> R
     let lists = [signer.as_slice(), stored.as_slice(), app.author_namespaces.as_slice()];
     let author_namespaces = intersection(&app.namespace, &lists);
     Ok(Submission { author_namespaces, ..app })
+}
+
+/// The namespaces to which the key that has signed a record is limited; empty for all.
+#[must_use]
+pub fn limits(trust: &Keyring, record: &Record) -> Vec<String> {
+    let signer = trust.retired_signer(record).or_else(|| trust.operator(&record.writer));
+    signer.map(|key| key.namespaces).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The difference between two specs, key by key.
 
 use compact::BTreeMap;
+use compact::BTreeSet;
 use serde::Serialize;
 use toml::{Table, Value};
 
@@ -22,6 +23,19 @@ pub struct Change {
 }
 
 impl Change {
+    /// The name of a config file or of mounted content, whose versions have hashes as names.
+    fn mounted_files(&self) -> Option<String> {
+        let texts = || self.after.iter().chain(&self.before).chain([&self.key]);
+        if texts().any(|text| text.contains(client::types::CONTENT_REPOSITORY)) {
+            return Some("mounted files".into());
+        }
+        let (name, _) = texts()
+            .filter_map(|text| text.split_once(".v-"))
+            .find(|(_, rest)| rest.bytes().take(12).filter(u8::is_ascii_hexdigit).count() == 12)?;
+        let name = name.split_once(".configs.").map_or(name, |(_, name)| name);
+        Some(format!("config {}", name.trim_start_matches(['"', '[', '{', ' '])))
+    }
+
     pub fn is_image(&self) -> bool {
         self.key.starts_with("container.") && self.key.ends_with(".image")
     }
@@ -103,9 +117,14 @@ pub fn summary(changes: &[Change]) -> String {
             (_, None) => format!("no {key}"),
         }
     };
-    let mut summary: Vec<String> = changes.iter().take(CHANGES_MAX).map(word).collect();
-    if changes.len() > CHANGES_MAX {
-        summary.push(format!("{} more", changes.len() - CHANGES_MAX));
+    let files = BTreeSet::from_iter(changes.iter().filter_map(Change::mounted_files));
+    let (images, others): (Vec<_>, Vec<_>) =
+        changes.iter().filter(|it| it.mounted_files().is_none()).partition(|it| it.is_image());
+    let words = images.into_iter().map(word).chain(files).chain(others.into_iter().map(word));
+    let mut summary = Vec::from_iter(words);
+    if summary.len() > CHANGES_MAX {
+        let more = summary.drain(CHANGES_MAX..).count();
+        summary.push(format!("{more} more"));
     }
     summary.join(", ")
 }
@@ -157,5 +176,15 @@ mod tests {
         let changes = changes(&publish(&[80, 443]), &publish(&[80, 81, 443])).unwrap();
         assert_eq!(changes.len(), 1, "{changes:?}");
         assert_eq!(changes[0].key, "publish.81.port");
+    }
+
+    #[test]
+    fn a_summary_begins_with_images_and_names_a_config_file_once() {
+        let spec = |image: &str, hash: &str| {
+            let config = format!("{{ name = 'app.conf.v-{hash}', path = '/etc/app.conf' }}");
+            format!("[[container]]\nname = 'c'\nimage = '{image}'\nconfigs = [{config}]")
+        };
+        let all = changes(&spec("web:1", "0123456789ab"), &spec("web:2", "ba9876543210")).unwrap();
+        assert_eq!(summary(&all), r#"image "web:1" → "web:2", config app.conf"#);
     }
 }

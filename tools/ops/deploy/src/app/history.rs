@@ -82,7 +82,7 @@ pub async fn versions_of_all(context: &Context, namespace: &str, app: &str) -> R
 }
 
 /// One line of `quelea app history`.
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Version {
     pub generation: u64,
     pub at_ms: u64,

@@ -118,6 +118,12 @@ impl Outcome {
         !matches!(self.outcome, End::Failed | End::Undone | End::Paused | End::Undecided)
     }
 
+    /// Whether the command has lost its connection or its rights before the end.
+    #[must_use]
+    pub fn is_unwatched(&self) -> bool {
+        matches!(self.code, Some(Code::Unreachable | Code::Forbidden))
+    }
+
     /// `NAMESPACE/APP`.
     pub fn name(&self) -> String {
         format!("{}/{}", self.namespace, self.app)

@@ -62,7 +62,18 @@ pub async fn spec(
                     record.writer
                 ))
             })?;
-            SpecView::new(Submission::from_body(body)?, &record.writer)
+            let newest = Submission::from_body(body)?;
+            if super::deployment::Deployment::get(context, namespace, app).await?.is_rolled_back() {
+                let (failed, running) =
+                    (newest.generation, super::deployment::rolled_back(&newest)?);
+                context.note(format!(
+                    "generation {failed} has failed and is rolled back, so this is the spec that \
+                     runs; --generation {failed} prints the other"
+                ));
+                let generation = planner::original(&running);
+                return Ok(SpecView { generation, ..SpecView::new(running, &record.writer) });
+            }
+            SpecView::new(newest, &record.writer)
         }
         // Without a bundle nothing can be verified; root on a node trusts its own agent.
         None => {

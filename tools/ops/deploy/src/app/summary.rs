@@ -4,16 +4,13 @@ use anyhow::Result;
 use client::routes;
 use client::types::AppDetail;
 use compact::{BTreeMap, BTreeSet};
-use records::Key;
 use sched::Spec;
 use sched::spec::{Publish, VolumeKind};
 use serde::Serialize;
 
-use super::deployment::no_app;
-use super::stack::Member;
 use ops_context::context::{Context, split_namespace};
 
-/// The newest version of an app.
+/// The version of an app that is in effect.
 #[derive(Debug, Serialize)]
 pub struct Summary {
     #[serde(skip)]
@@ -26,7 +23,7 @@ pub struct Summary {
     pub volumes: Vec<String>,
 }
 
-fn addresses(publish: &Publish) -> Vec<String> {
+pub(crate) fn addresses(publish: &Publish) -> Vec<String> {
     let Some(web) = &publish.web else { return vec![publish.name()] };
     let scheme = if web.is_encrypted() { "https" } else { "http" };
     web.hosts.iter().map(|host| format!("{scheme}://{host}{}", web.path)).collect()
@@ -36,10 +33,9 @@ fn addresses(publish: &Publish) -> Vec<String> {
 pub async fn read(context: &Context, app: &str) -> Result<Summary> {
     let (namespace, app) = split_namespace(app);
     let (document, mut images, spec) = if context.has_bundle() {
-        let record = context.record(&Key::App(namespace, app).to_string()).await?;
-        let Member { submission, spec, .. } =
-            record.and_then(Member::of).ok_or_else(|| no_app(namespace, app))?;
-        (submission.document.clone(), submission.digests(), spec)
+        let version =
+            super::deployment::Deployment::get(context, namespace, app).await?.in_effect()?;
+        (version.document.clone(), version.digests(), version.spec().ok())
     } else {
         let AppDetail { document, images, .. } =
             context.endpoint.get(&routes::app(namespace, app)).await?;

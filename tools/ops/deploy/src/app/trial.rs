@@ -14,7 +14,7 @@ use sched::spec::Kind;
 pub(super) const CRASHES_MAX: u32 = 2;
 
 #[derive(Debug)]
-pub(super) enum Verdict<'a> {
+pub(super) enum Watch<'a> {
     /// Not all replicas are ready, or not yet for long enough.
     Pending,
     /// This pod keeps crashing.
@@ -23,7 +23,7 @@ pub(super) enum Verdict<'a> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Trial {
+pub struct Trial {
     pub(super) watch: Duration,
     /// The time since the submission at which all replicas became ready.
     pub(super) ready_since: Option<Duration>,
@@ -34,7 +34,8 @@ pub(super) struct Trial {
 impl Trial {
     /// Starts a trial. It passes at once for a job, if the flock watches the update, or if no pod
     /// is replaced.
-    pub(super) fn of(record: &Record) -> Self {
+    #[must_use]
+    pub fn of(record: &Record) -> Self {
         let watch = record.body.as_ref().and_then(|body| {
             let submission = Submission::from_body(body).ok()?;
             let spec = Spec::parse(&submission.document, "").ok()?;
@@ -52,13 +53,26 @@ impl Trial {
         Self { watch: watch.unwrap_or_default(), ..Self::default() }
     }
 
+    /// For an observer that comes late, on the wall clock: pods that are ready now count as ready
+    /// since their start.
+    #[must_use]
+    pub fn resumed(record: &Record, pods: &[Pod]) -> Self {
+        let started = pods.iter().filter(|pod| !pod.over).map(|pod| pod.started_ms).max();
+        let seen = |pod: &Pod| (pod.claim.clone(), (pod.restarts, None));
+        Self {
+            ready_since: started.map(Duration::from_millis),
+            seen: pods.iter().map(seen).collect(),
+            ..Self::of(record)
+        }
+    }
+
     /// Updates the state. `all_ready` means that all replicas are ready or have completed.
     pub(super) fn observe<'a>(
         &mut self,
         now: Duration,
         all_ready: bool,
         pods: &'a [Pod],
-    ) -> Verdict<'a> {
+    ) -> Watch<'a> {
         let mut crashed = None;
         for pod in pods.iter().filter(|pod| !pod.over) {
             let (restarts, crashes) = self.seen.entry(pod.claim.clone()).or_default();
@@ -77,15 +91,15 @@ impl Trial {
             }
         }
         if let Some(pod) = crashed.filter(|_| !self.watch.is_zero()) {
-            return Verdict::CrashLoop(pod);
+            return Watch::CrashLoop(pod);
         }
         if !all_ready {
             self.ready_since = None;
-            return Verdict::Pending;
+            return Watch::Pending;
         }
         let since = *self.ready_since.get_or_insert(now);
         let served = pods.iter().all(|pod| pod.over) || now >= since + self.watch;
-        if served { Verdict::Passed } else { Verdict::Pending }
+        if served { Watch::Passed } else { Watch::Pending }
     }
 }
 
@@ -97,8 +111,8 @@ mod tests {
         Pod { claim: "c".into(), ready, restarts, ..Pod::default() }
     }
 
-    fn passed(verdict: &Verdict<'_>) -> bool {
-        matches!(verdict, Verdict::Passed)
+    fn passed(verdict: &Watch<'_>) -> bool {
+        matches!(verdict, Watch::Passed)
     }
 
     fn watched() -> Trial {
@@ -110,7 +124,7 @@ mod tests {
         let mut trial = watched();
         let mut observe = |s, ready, restarts| {
             let pods = [pod(ready, restarts)];
-            matches!(trial.observe(Duration::from_secs(s), ready, &pods), Verdict::CrashLoop(_))
+            matches!(trial.observe(Duration::from_secs(s), ready, &pods), Watch::CrashLoop(_))
         };
         // Its dependencies were not up yet.
         assert!(!observe(0, false, 3));

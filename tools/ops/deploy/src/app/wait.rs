@@ -1,5 +1,8 @@
 //! Waits for a rollout and reports its progress.
 
+use super::feed::Feed;
+use super::stack::Member;
+use super::verdict::{self, State};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -10,15 +13,13 @@ use compact::BTreeMap;
 use gossip::Record;
 use records::Submission;
 use releases::Stage;
-use sched::Spec;
 use sched::spec::Kind;
 
 use super::conflict;
 use super::outcome::{End, Outcome};
 use super::program::Program;
-use super::stop::{POLL_INTERVAL, gone, stop_program};
-use super::trial::{CRASHES_MAX, Trial, Verdict};
-use super::watch::AppWatcher;
+use super::stop::{gone, stop_program};
+use super::trial::{CRASHES_MAX, Trial};
 use crate::specs::from_image;
 use ops_context::context::{Context, split_namespace};
 use ops_context::failure::Code;
@@ -64,33 +65,29 @@ pub struct WaitOptions {
 /// # Errors
 /// Another submission superseded it, or no node answers.
 pub async fn wait(context: &Context, ours: &Record, options: &WaitOptions) -> Result<Outcome> {
-    wait_from(context, ours, options, &Cell::new(Some(Instant::now()))).await
+    let Outcome { namespace, app, .. } = Outcome::of(ours, End::Submitted);
+    let feed = Feed::new(&namespace, Some(&app));
+    wait_from(context, (ours, &feed), options, &Cell::new(Some(Instant::now()))).await
 }
 
 /// As [`wait`], for an app that has to wait for others. Its timeout counts from `turn`.
 pub async fn wait_from(
     context: &Context,
-    ours: &Record,
+    (ours, feed): (&Record, &Feed),
     options: &WaitOptions,
     turn: &Cell<Option<Instant>>,
 ) -> Result<Outcome> {
-    if options.detach || has_no_pods(ours) {
+    let member = Member::of(ours.clone());
+    let is_address = |it: &Member| it.spec.as_ref().is_some_and(|it| it.serve.is_for_others());
+    let Some(member) = member.filter(|it| !options.detach && !is_address(it)) else {
         return Ok(Outcome::of(ours, End::Submitted));
-    }
-    let timeout = options.timeout;
-    let document = ours.body.as_ref().and_then(|body| Submission::from_body(body).ok());
-    let document = document.map(|submission| submission.document).unwrap_or_default();
-    let submitted = Outcome::of(ours, End::Stopped);
-    let (namespace, app) = (submitted.namespace.clone(), submitted.app.clone());
-    if has_zero_replicas(&document) {
-        gone(context, &namespace, Some(&app), timeout.as_secs()).await?;
-        context.note(format!("{namespace}/{app}: no replica is running (`replicas = 0`)"));
-        return Ok(submitted);
-    }
+    };
+    let (timeout, Submission { app, document, .. }) = (options.timeout, &member.submission);
     let mut wait = Wait {
         ours,
         turn,
-        name: submitted.name(),
+        member: &member,
+        name: member.name(),
         start: Instant::now(),
         timeout,
         progress: &*options.progress,
@@ -99,18 +96,25 @@ pub async fn wait_from(
         reported_why: false,
         fault: String::new(),
         first: Trial::of(ours),
-        program: from_image::may_end(&document).then(Program::default),
+        program: from_image::may_end(document).then(Program::default),
         output: Vec::new(),
     };
-    context.prepare_failover().await;
+    let mut seen = 0;
     loop {
-        match wait.follow(&context.after_failover()).await {
+        let deadline = turn.get().unwrap_or(wait.start) + timeout;
+        let (status, pods) = feed.next(context, (app, &mut seen), deadline).await?;
+        let permit = feed.turn().await?;
+        match wait.observe(&context.after_failover(), status.as_ref(), &pods).await {
             Ok(Some(outcome)) => {
                 (options.progress)(&wait.name, Progress::End(outcome.outcome));
                 return Ok(outcome);
             }
+            Ok(None) => {}
             Err(error) if Code::of(&error) != Code::Unreachable => return Err(error),
-            _ => context.fail_over(turn.get().unwrap_or(wait.start) + timeout).await?,
+            Err(_) => {
+                drop(permit);
+                context.fail_over(deadline).await?;
+            }
         }
     }
 }
@@ -118,6 +122,7 @@ pub async fn wait_from(
 /// The state of one wait.
 struct Wait<'a> {
     ours: &'a Record,
+    member: &'a Member,
     turn: &'a Cell<Option<Instant>>,
     /// `NAMESPACE/APP`.
     name: String,
@@ -137,22 +142,6 @@ struct Wait<'a> {
 }
 
 impl Wait<'_> {
-    /// Follows the rollout through one node. Returns `None` when that node is lost.
-    async fn follow(&mut self, context: &Context) -> Result<Option<Outcome>> {
-        let (namespace, app) = split_namespace(&self.name);
-        let mut apps = AppWatcher::new(&context.endpoint, Some(namespace), Some(app)).await?;
-        while !apps.is_lost() {
-            let now = apps.apps.values().next();
-            let status = now.and_then(|of| of.app.as_ref());
-            let pods = now.map_or(&[][..], |of| &of.pods);
-            if let Some(outcome) = self.observe(context, status, pods).await? {
-                return Ok(Some(outcome));
-            }
-            apps.next(POLL_INTERVAL).await?;
-        }
-        Ok(None)
-    }
-
     /// Whether this much time has passed since the app's turn began.
     fn has_waited(&self, time: Duration) -> bool {
         self.turn.get().is_some_and(|since| since.elapsed() >= time)
@@ -165,6 +154,10 @@ impl Wait<'_> {
         status: Option<&App>,
         pods: &[Pod],
     ) -> Result<Option<Outcome>> {
+        if self.member.spec.as_ref().is_some_and(|it| it.kind == Kind::Service && it.replicas == 0)
+        {
+            return self.scaled_to_zero(context, pods).await;
+        }
         pods.iter().for_each(|pod| self.report(pod));
         if let Some(status) = status {
             let stage = conflict::later_stage(self.ours, status.rev);
@@ -229,6 +222,17 @@ impl Wait<'_> {
         Ok(None)
     }
 
+    async fn scaled_to_zero(&self, context: &Context, pods: &[Pod]) -> Result<Option<Outcome>> {
+        if pods.iter().any(|pod| pod.node_alive) && !self.has_waited(self.timeout) {
+            return Ok(None);
+        }
+        let (namespace, app) = split_namespace(&self.name);
+        let left = self.timeout.saturating_sub(self.start.elapsed());
+        gone(context, namespace, Some(app), left.as_secs()).await?;
+        context.note(format!("{}: no replica is running (`replicas = 0`)", self.name));
+        Ok(Some(Outcome::of(self.ours, End::Stopped)))
+    }
+
     fn undone(&self) -> Outcome {
         let reason = if self.fault.is_empty() { RELEASE_FAILED } else { &self.fault }.to_owned();
         Outcome { reason, ..Outcome::of(self.ours, End::Undone) }
@@ -269,7 +273,11 @@ impl Wait<'_> {
             let next_run = Some(next.clone());
             return Ok(Some(Outcome { next_run, ..Outcome::of(self.ours, End::Scheduled) }));
         }
-        if let Some(pod) = pods.iter().find(|pod| is_lost(pod, status)) {
+        let trial = (&mut self.first, self.start.elapsed());
+        let verdict = verdict::judge(self.member, Some(status), pods, trial);
+        let culprit =
+            pods.iter().find(|pod| verdict.is_final && verdict.claim.as_ref() == Some(&pod.claim));
+        if let Some(pod) = culprit.filter(|pod| pod.over) {
             let logs = log_excerpt(context, pod).await;
             let of = format!("{}/{}", pod.namespace, pod.name);
             let reason = &pod.reason;
@@ -286,12 +294,10 @@ impl Wait<'_> {
             return Ok(Some(outcome));
         }
         let all_ready = status.ready >= status.desired && status.desired > 0;
-        if !status.fault.is_empty() && (all_ready || !status.undone) {
+        if matches!(verdict.state, State::Undone | State::Paused) && !status.fault.is_empty() {
             return Ok(Some(failed(context, status, self.ours)));
         }
-        let now = self.start.elapsed();
-        let verdict = self.first.observe(now, all_ready, pods);
-        if let Verdict::CrashLoop(pod) = verdict {
+        if let Some(pod) = culprit {
             let logs = log_excerpt(context, pod).await;
             let reason =
                 format!("{}/{} keeps crashing: {}{logs}", pod.namespace, pod.name, pod.reason);
@@ -300,9 +306,8 @@ impl Wait<'_> {
             return Ok(Some(Outcome { reason, exit_code, ..outcome }));
         }
         // The watch period ends at the timeout at the latest.
-        let served =
-            matches!(verdict, Verdict::Passed) || all_ready && self.has_waited(self.timeout);
-        if !served || status.on_trial {
+        let is_late = all_ready && !status.on_trial && self.has_waited(self.timeout);
+        if verdict.state != State::Succeeded && !is_late {
             if all_ready && !self.reported_watch {
                 self.reported_watch = true;
                 let watch = match status.on_trial {
@@ -401,11 +406,6 @@ fn is_explained(pod: &Pod) -> bool {
     !pod.reason.is_empty() && pod.reason != sched::record::UNREADY_TEXT
 }
 
-/// Whether a replica of this generation has failed permanently.
-fn is_lost(pod: &Pod, app: &App) -> bool {
-    pod.over && pod.state == "failed" && pod.generation == app.generation
-}
-
 /// Formats a replica's last log lines, or a hint if there are none, for the end of a message.
 async fn log_excerpt(context: &Context, pod: &Pod) -> String {
     let name = format!("{}/{}", pod.namespace, pod.name);
@@ -414,17 +414,4 @@ async fn log_excerpt(context: &Context, pod: &Pod) -> String {
         true => format!("\n`quelea logs {name}` prints the pod's output"),
         false => format!("\nLast log lines (`quelea logs {name}`):\n{lines}"),
     }
-}
-
-/// Whether the spec has zero replicas, so that nothing will become ready.
-fn has_zero_replicas(document: &str) -> bool {
-    let spec = Spec::read_stored(document);
-    spec.is_ok_and(|spec| spec.kind == Kind::Service && spec.replicas == 0)
-}
-
-/// Whether an app is only a service address, which is ready at once.
-fn has_no_pods(record: &Record) -> bool {
-    let submission = record.body.as_deref().and_then(|body| Submission::from_body(body).ok());
-    let spec = submission.and_then(|submission| submission.spec().ok());
-    spec.is_some_and(|spec| spec.serve.is_for_others())
 }

@@ -45,6 +45,8 @@ pub struct View {
     pub values: Vec<String>,
     pub host_access: Box<[String]>,
     pub mounts: Vec<MountView>,
+    /// The URLs and ports that it would begin to publish.
+    pub publishes: Vec<String>,
 }
 
 /// The effect that a change would have.
@@ -135,7 +137,11 @@ async fn preview(
             it.image, it.context
         )
     });
-    let notes = builds.chain(values.iter().map(ToString::to_string)).chain(orphans).chain(hazards);
+    let notes = builds
+        .chain(change.set.edits())
+        .chain(values.iter().map(ToString::to_string))
+        .chain(orphans)
+        .chain(hazards);
     let deleted = plan.removals.into_iter().filter(|(_, removal)| *removal == Removal::Delete);
     let deletions = deleted.map(|(app, _)| app).collect();
     let unreadable = values.iter().filter(|it| it.state == ValueState::Unreadable);
@@ -218,6 +224,12 @@ async fn of(
         Some(now) => format!(":{}", difference(&now.document, &submission.document)),
     };
     let changes = now.as_ref().and_then(|now| changes(&now.document, &submission.document));
+    let published = |spec: &sched::Spec| {
+        Vec::from_iter(spec.publish.iter().flat_map(crate::app::summary::addresses))
+    };
+    let known =
+        now.as_ref().and_then(|now| now.spec().ok()).as_ref().map(published).unwrap_or_default();
+    let publishes = published(spec).into_iter().filter(|it| !known.contains(it)).collect();
     Ok(View {
         plan,
         namespace: spec.namespace.clone(),
@@ -229,6 +241,7 @@ async fn of(
         volumes,
         unused_volumes: unused.cloned().collect(),
         values: Vec::new(),
+        publishes,
         mounts: mounts::of(spec, volume_plan),
         host_access: spec.host_access.clone(),
     })

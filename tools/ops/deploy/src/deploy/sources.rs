@@ -5,6 +5,8 @@
 //! always given whole, so it stores no objects.
 
 mod affected;
+mod authors;
+pub mod files;
 mod inputs;
 mod store;
 
@@ -38,6 +40,12 @@ pub struct SourceSet {
     fates: BTreeMap<String, bool>,
     /// The hashes of the harmless notes that were shown, before and after.
     notes: [Vec<u32>; 2],
+    /// The records as they are stored, their signers, and the key of this command.
+    bodies: BTreeMap<String, String>,
+    signers: BTreeMap<String, String>,
+    operator: Option<String>,
+    /// The key and the new body of the project's [`files`].
+    files: Option<(String, Option<String>)>,
 }
 
 impl SourceSet {

@@ -1,10 +1,12 @@
 //! Deploys several apps as one revision: everything is checked before the first write.
 
+use super::volumes::VolumePlan;
+use crate::release::verdict;
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use planner::script::OnFailure;
-use releases::{Phase, Report};
+use releases::Report;
 use sched::Spec;
 
 use super::wanted::{Proposal, propose};
@@ -43,7 +45,15 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
         if let Some(expected) = args.if_revision {
             check_expected(expected, revisions.current(&proposal.release.state.members()))?;
         }
-        begin(context, &revisions, &mut proposal.release, &args.message).await?;
+        context.reporter().before_writes();
+        begin(
+            context,
+            (&change, &proposal.volumes),
+            (&revisions, &mut proposal.release),
+            &args.message,
+        )
+        .await?;
+        super::store_sources(context, &change, &proposal.release).await?;
         match apply(context, &proposal.release, &proposal.volumes, options).await {
             Err(error) if error.is::<OutdatedPlan>() && attempts.next().is_some() => {
                 context.note("another release has changed these apps meanwhile; planning again");
@@ -93,14 +103,12 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
 async fn report_earlier(context: &Context, release: &Release, options: &WaitOptions) -> Result<()> {
     let (namespaces, is_own) = (release.namespaces(), |it: &Report| release.overlaps(it));
     let all = await_turn(context, &namespaces, is_own, options.timeout).await?;
-    for report in all.releases.into_iter().filter(is_own) {
-        let undone =
-            || format!("{} has failed, and is undone; data stays as it is", report.subject());
-        if let Some(text) =
-            report.problem().or_else(|| (report.phase == Phase::Undone).then(undone))
-        {
-            context.note(text);
-        }
+    let Some(report) = all.releases.into_iter().filter(is_own).max_by_key(|it| it.id) else {
+        return Ok(());
+    };
+    let verdict = release.verdict(context, &report, options.timeout).await?;
+    if verdict.state != verdict::State::Succeeded {
+        context.note(verdict.summary(&report.subject()));
     }
     Ok(())
 }
@@ -159,21 +167,23 @@ async fn checked(context: &Context, args: &Input) -> Result<(Change, Proposal)> 
     proposal.release.check(context, &args.compose.force)?;
     proposal.volumes.report(context);
     proposal.orphans.iter().for_each(|fate| context.note(fate));
-    super::store_sources(context, &change).await?;
     Ok((change, proposal))
 }
 
 /// Gives the release a revision. If it changes nothing, it completes an interrupted one.
 async fn begin(
     context: &Context,
-    revisions: &Revisions,
-    release: &mut Release,
+    (change, volumes): (&Change, &VolumePlan),
+    (revisions, release): (&Revisions, &mut Release),
     message: &str,
 ) -> Result<()> {
+    let edits_objects =
+        revisions.last().is_some() && change.set.changes()?.iter().any(|it| it.is_edit);
     if !release.touched().is_empty()
         || release.values.iter().any(|it| it.state == ValueState::Changed)
+        || edits_objects
     {
-        return revisions.begin(context, release, message).await.map(drop);
+        return super::begin(context, (change, volumes), (revisions, release), message).await;
     }
     let projects = release.wanted.apps.iter().map(|app| app.submission.project.clone()).collect();
     let is_own = |last: &&Entry| last.restores.is_none() && last.projects == projects;

@@ -16,6 +16,7 @@ mod replicas;
 mod stack;
 mod takeover;
 
+use crate::release::revisions::Entry;
 use std::fmt;
 
 use anyhow::{Result, bail, ensure};
@@ -215,6 +216,12 @@ impl VolumePlan {
         self.copies.iter().map(|it| (it.owner.clone(), it.path.clone())).collect()
     }
 
+    /// The volumes whose copied files are replaced, each as `NAMESPACE/NAME`.
+    pub(super) fn edited(&self) -> BTreeSet<String> {
+        let edits = self.copies.iter().filter(|copy| copy.replaces.is_some());
+        edits.map(|copy| format!("{}/{}", copy.owner.namespace, copy.owner.app)).collect()
+    }
+
     /// Fails with all refusals, if there are any.
     pub fn check(&self) -> Result<()> {
         if self.refusals.is_empty() {
@@ -320,7 +327,12 @@ impl VolumePlan {
     ///
     /// # Errors
     /// A step failed. No data is lost, and the same command continues.
-    pub async fn apply(&self, context: &Context, submissions: &[Submission]) -> Result<()> {
+    pub async fn apply(
+        &self,
+        context: &Context,
+        submissions: &[Submission],
+        revision: Option<&Entry>,
+    ) -> Result<()> {
         network::add_classes(context, &self.shares).await?;
         if self.requests.is_empty() {
             return Ok(());
@@ -338,7 +350,7 @@ impl VolumePlan {
             context.note(VolumeChange { node, ..change.clone() });
         }
         for copy in &self.copies {
-            copy.run(context).await?;
+            copy.run(context, revision).await?;
         }
         Ok(())
     }

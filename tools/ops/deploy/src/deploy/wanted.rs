@@ -71,6 +71,7 @@ pub(super) async fn propose(
     }
     writers::inspect_with_copies(context, &state, &mut wanted, &volumes.copied()).await?;
     grants::stop_withdrawn(context, &state, &mut wanted).await?;
+    crate::release::downgrades::of_files(context, &state, &mut wanted).await?;
     let members = state.members();
     let (orphans, mut unused) = (stack::orphans(&members, change), Selection::default());
     if args.remove_orphans && !orphans.is_empty() {

@@ -1,6 +1,8 @@
 //! The history of a project. The apps that a revision changed carry its number, so their histories
 //! tell what became of it. The stored [`Revisions`] add what no app records.
 
+use crate::release::snapshot::Snapshot;
+use crate::release::verdict::{Facts, State, Verdict, has_worked, judge};
 use anyhow::Result;
 use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
@@ -9,14 +11,9 @@ use serde::Serialize;
 use super::Project;
 use crate::app::history::{self, Version};
 use crate::app::stack::Member;
-use crate::release::revisions::{Entry, Progress, Revisions};
+use crate::release::revisions::{Entry, Revisions};
 use ops_context::context::{Context, split_namespace};
 use ops_context::failure::missing;
-
-/// The results that make a revision a failed one.
-const FAILURES: [&str; 6] = ["undone", "partial", "interrupted", "paused", "failed", "unserved"];
-/// The results of an app's version that say nothing against its revision.
-const SUCCESSES: [&str; 6] = ["served", "completed", "scheduled", "stopped", "deleted", ""];
 
 /// One line of a project's history.
 #[derive(Debug, Default, Serialize)]
@@ -29,10 +26,17 @@ pub struct Revision {
     pub person: String,
     /// `served`, `interrupted`, `partial`, or the result of an app that has not served.
     pub ended: String,
+    pub state: State,
+    /// Why it has not succeeded, and what to do.
+    pub cause: String,
+    pub next_step: String,
     /// For a rollback, the revision that it restored.
     pub restores: Option<u64>,
     /// By `NAMESPACE/APP`, the version that it made.
     pub apps: BTreeMap<String, Version>,
+    /// The same, without the apps that are only addresses.
+    #[serde(skip)]
+    pub(super) versions: BTreeMap<String, Version>,
     /// From `--message`.
     pub message: String,
     /// The apps that it deleted.
@@ -54,25 +58,18 @@ impl Revision {
             changed_secrets,
             ..
         } = entry.clone();
-        let (ended, apps, secrets) = ("served".into(), BTreeMap::new(), changed_secrets);
-        Self { revision, at_ms, operator, person, ended, restores, apps, message, deleted, secrets }
-    }
-
-    /// Corrects the result that its apps suggest. It is undone only if no app runs it.
-    fn conclude(&mut self, progress: Option<Progress>) {
-        let results = || self.apps.values().map(|version| version.ended.as_str());
-        let has_remains = results().any(|ended| ended != "undone")
-            || !(self.deleted.is_empty() && self.secrets.is_empty());
-        let ended = match progress {
-            Some(Progress::Begun) => "interrupted",
-            Some(Progress::Undone) => "undone",
-            Some(Progress::Partial) => "partial",
-            _ if self.ended == "undone" && has_remains => "partial",
-            // A deleted app has not recorded its result.
-            Some(Progress::Failed) if results().any(|ended| ended == "deleted") => "failed",
-            _ => return,
-        };
-        self.ended = ended.into();
+        let secrets = changed_secrets;
+        Self {
+            revision,
+            at_ms,
+            operator,
+            person,
+            restores,
+            message,
+            deleted,
+            secrets,
+            ..Self::default()
+        }
     }
 }
 
@@ -80,12 +77,15 @@ impl Revision {
 /// was deployed before revisions were counted.
 pub(super) fn previous(revisions: &[Revision], has_zero: bool) -> Option<u64> {
     let mut current = revisions.last()?.revision;
-    let restored = |number| revisions.iter().find(|it| it.revision == number)?.restores;
+    // A rollback that has failed has restored nothing.
+    let restored = |number| {
+        revisions.iter().find(|it| it.revision == number && has_worked(&it.ended))?.restores
+    };
     while let Some(earlier) = restored(current).filter(|earlier| *earlier < current) {
         current = earlier;
     }
     let mut earlier = revisions.iter().rev().filter(|it| it.revision < current);
-    let good = earlier.find(|it| !FAILURES.contains(&&*it.ended)).map(|it| it.revision);
+    let good = earlier.find(|it| has_worked(&it.ended)).map(|it| it.revision);
     good.or((has_zero && current > 0).then_some(0))
 }
 
@@ -163,14 +163,17 @@ impl Project {
                 }
             }
         }
+        let now = Snapshot::read(context, self.namespaces()).await?;
+        let newest = revisions.keys().next_back().copied().unwrap_or(0);
         for (number, revision) in &mut revisions {
-            for (name, line) in &revision.apps {
-                let is_fine = SUCCESSES.contains(&&*line.ended) || addresses.contains(name);
-                if !is_fine && !FAILURES.contains(&&*revision.ended) {
-                    revision.ended.clone_from(&line.ended);
-                }
-            }
-            revision.conclude(stored.entries.get(number).map(|entry| entry.progress));
+            let apps = if *number == newest { now.apps_of(newest) } else { Vec::new() };
+            let mut versions = revision.apps.clone();
+            versions.retain(|name, _| !addresses.contains(name));
+            let facts = Facts { versions: Some(&versions), newest, ..now.facts(*number, &apps) };
+            let Verdict { state, cause, next_step, ended, .. } =
+                judge(&facts, &mut Default::default());
+            (revision.state, revision.ended) = (state, ended);
+            (revision.cause, revision.next_step, revision.versions) = (cause, next_step, versions);
         }
         Ok((revisions.into_values().collect(), has_zero))
     }

@@ -1,5 +1,7 @@
 //! Turns an earlier revision of a project into the wanted state.
 
+use super::completeness;
+use crate::release::{Preparation, downgrades, objects, verdict};
 use anyhow::{Context as _, Result, bail, ensure};
 use compact::BTreeSet;
 use gossip::Record;
@@ -47,12 +49,21 @@ impl Project {
             at_ms,
         };
         let mut wanted = past.wanted().await.with_context(cannot)?;
+        let later = stored.entries.values().filter(|it| it.revision > target);
+        let later = Vec::from_iter(
+            later.filter(|it| it.projects.iter().any(|file| project.includes(file))),
+        );
+        let reversals = completeness::files(context, (&later, force), &state, &mut wanted)
+            .await
+            .with_context(cannot)?;
         crate::release::writers::inspect(context, &state, &mut wanted).await?;
+        downgrades::of_rollback(context, &state, &mut wanted).await?;
+        let objects = objects::before(context, &stored, &later).await?;
         let on_failure = OnFailure::Pause("a rollback is not undone".into());
         let mut release =
-            Release { restores: Some(target), on_failure, ..Release::new(state, wanted) };
+            Release { restores: Some(target), on_failure, objects, ..Release::new(state, wanted) };
         ensure!(
-            !release.touched().is_empty(),
+            !release.touched().is_empty() || !release.objects.is_empty(),
             "{name} has not changed since revision {target}, apart from secrets, which a rollback keeps; \
              to go further back, pass --revision"
         );
@@ -61,6 +72,7 @@ impl Project {
             let needed = requirements(context, version).await.with_context(cannot)?;
             configs.push((version.namespace.clone(), needed));
         }
+        completeness::content(context, &release).await.with_context(cannot)?;
         release.check_conflicts(context).await.with_context(cannot)?;
         release.check(context, force).with_context(cannot)?;
         context.note(format!("rolling {name} back to revision {target}"));
@@ -73,13 +85,25 @@ impl Project {
                     .note(format!("secret {secret} has changed since, and keeps its newest value"));
             }
         }
-        let entry = stored.begin(context, &mut release, "").await?;
+        let mut entry = stored.begin(context, &mut release, "").await?;
+        entry.edited_volumes =
+            reversals.iter().map(|it| format!("{}/{}", it.owner.namespace, it.owner.app)).collect();
+        release.entry = Some(entry.clone());
         for (namespace, needed) in &configs {
             let is_rolled_back =
                 |app: &str| release.updates().any(|it| it.namespace == *namespace && it.app == app);
             versions::restore(context, namespace, needed, is_rolled_back).await?;
         }
-        let mut submitted = release.apply(context, Some(options.timeout)).await?;
+        let needs_stops = !reversals.is_empty();
+        let work = async {
+            for reversal in reversals {
+                reversal.run(context, &entry).await?;
+            }
+            Ok(())
+        };
+        let preparation = Preparation { work, needs_stops };
+        let mut submitted =
+            release.apply_after(context, preparation, Some(options.timeout)).await?;
         let mut outcomes = std::mem::take(&mut submitted.stopped);
         outcomes.retain(|it| {
             release.removed().any(|(app, how)| *app == it.name() && how != Removal::Stop)
@@ -101,8 +125,12 @@ impl Project {
     ) -> Result<Revision> {
         let (name, (revisions, has_zero)) = (&self.name, self.revisions(context, stored).await?);
         let last = revisions.last().and_then(|last| stored.entries.get(&last.revision));
-        let unfinished =
-            last.filter(|it| matches!(it.progress, Progress::Begun | Progress::Waiting));
+        let has_failed = revisions
+            .last()
+            .is_some_and(|it| matches!(it.state, verdict::State::Failed | verdict::State::Paused));
+        let unfinished = last.filter(|it| {
+            it.progress == Progress::Begun || it.progress == Progress::Waiting && !has_failed
+        });
         let target =
             asked.or_else(|| unfinished?.restores).or_else(|| previous(&revisions, has_zero));
         let target = target.with_context(|| {

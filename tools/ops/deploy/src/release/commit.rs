@@ -129,7 +129,13 @@ impl Run {
                 delete(context, earlier).await?;
             }
         }
-        let report = Report { key, id: script.id, revision: script.revision, ..Report::default() };
+        let report = Report {
+            key,
+            id: script.id,
+            revision: script.revision,
+            last_good: script.last_good,
+            ..Report::default()
+        };
         Ok(Self { script, report, local })
     }
 

@@ -3,6 +3,10 @@
 //! A revision names the version of each app and secret. An app's version names its images, config
 //! files and routes, and is kept in the nodes' histories.
 
+use super::snapshot::Snapshot;
+use super::verdict;
+use crate::app::history::Version;
+use crate::app::submit::fate;
 use anyhow::Result;
 use compact::{BTreeMap, BTreeSet};
 use gossip::Record;
@@ -19,7 +23,7 @@ use ops_objects::values;
 /// The names of these configs begin with it.
 pub const PREFIX: &str = records::Internal::Revision.name();
 /// The oldest revision is overwritten. Its apps' histories still show it.
-const REVISIONS_MAX: u64 = 20;
+pub(super) const REVISIONS_MAX: u64 = 20;
 const MESSAGE_BYTES_MAX: usize = 200;
 
 /// How far the command of a revision got.
@@ -66,6 +70,13 @@ pub struct Entry {
     pub halted: BTreeSet<String>,
     pub deleted: BTreeSet<String>,
     pub changed_secrets: BTreeSet<String>,
+    /// The volumes in which it has replaced copied files. The flock cannot undo that by itself.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub edited_volumes: BTreeSet<String>,
+    /// The newest earlier revision that has worked; 0 if none is known.
+    pub last_good: u64,
+    /// The state of the previous revision when this one began.
+    pub previous_state: Option<super::verdict::State>,
 }
 
 /// The stored revisions of some namespaces.
@@ -120,6 +131,7 @@ impl Revisions {
                 entry.apps.extend(part.apps);
                 entry.secrets.extend(part.secrets);
                 entry.halted.extend(part.halted);
+                entry.edited_volumes.extend(part.edited_volumes);
                 entry.deleted.extend(part.deleted);
                 entry.changed_secrets.extend(part.changed_secrets);
             }
@@ -159,6 +171,8 @@ impl Revisions {
             self.last().map_or(0, |it| it.revision),
         );
         let projects = release.wanted.apps.iter().map(|app| app.submission.project.clone());
+        // A change of source objects alone belongs to the namespace.
+        let projects = projects.chain(release.wanted.apps.is_empty().then(String::new));
         let base = Entry { projects: projects.collect(), ..Entry::default() };
         // An older client has made the current revision. A rollback needs to know its apps.
         if let Some(member) = newest.filter(|_| deployed > stored) {
@@ -173,8 +187,11 @@ impl Revisions {
             removed().filter(|(name, _)| !release.state.apps[name].version.submission.stopped);
         let earlier = self.interrupted().into_iter().flat_map(|last| last.halted.clone());
         let secrets = release.values.iter().filter_map(ValueChange::replaced_secret);
+        let (previous_state, last_good) = self.look_back(context, deployed.max(stored)).await?;
         let entry = Entry {
             revision: deployed.max(stored).saturating_add(1),
+            previous_state,
+            last_good,
             at_ms: setup::host::wall_ms(),
             operator: context.operator()?.name().to_string(),
             person: context.person.clone().unwrap_or_default(),
@@ -188,6 +205,39 @@ impl Revisions {
         };
         release.entry = Some(entry.clone());
         Ok(entry)
+    }
+
+    /// The state of the newest revision, and the last one that has worked.
+    async fn look_back(
+        &self,
+        context: &Context,
+        newest: u64,
+    ) -> Result<(Option<verdict::State>, u64)> {
+        if newest == 0 {
+            return Ok((None, 0));
+        }
+        let now = Snapshot::read(context, self.namespaces()).await?;
+        let apps = now.apps_of(newest);
+        let made = apps.iter().filter(|app| app.member.submission.revision == newest).map(|app| {
+            let planner::Fate { ended, fault, .. } =
+                fate(&app.member.submission, app.status.as_ref());
+            (app.member.name(), Version { ended, fault, ..Version::default() })
+        });
+        let mut versions = BTreeMap::from_iter(made);
+        versions.retain(|name, _| {
+            apps.iter().any(|it| it.member.name() == *name && it.member.has_pods())
+        });
+        let facts = now.facts(newest, &apps);
+        let state = verdict::judge(&facts, &mut Default::default()).state;
+        let ended = verdict::judge(
+            &verdict::Facts { versions: Some(&versions), ..facts },
+            &mut Default::default(),
+        )
+        .ended;
+        let earlier = self.entries.get(&newest).map_or(0, |it| it.last_good);
+        let has_worked = state == verdict::State::Succeeded
+            || verdict::has_worked(&ended) && state == verdict::State::Progressing;
+        Ok((Some(state), if has_worked { newest } else { earlier }))
     }
 
     /// Stores a revision with the apps and secrets that the namespaces have now.
@@ -215,7 +265,7 @@ impl Revisions {
         }
     }
 
-    fn namespaces(&self) -> BTreeSet<&str> {
+    pub(super) fn namespaces(&self) -> BTreeSet<&str> {
         self.namespaces.iter().map(String::as_str).collect()
     }
 }
@@ -266,7 +316,12 @@ impl Entry {
         for versions in [&mut self.apps, &mut self.secrets] {
             versions.retain(|name, _| is_own(name));
         }
-        for names in [&mut self.halted, &mut self.deleted, &mut self.changed_secrets] {
+        for names in [
+            &mut self.halted,
+            &mut self.deleted,
+            &mut self.changed_secrets,
+            &mut self.edited_volumes,
+        ] {
             names.retain(is_own);
         }
         self

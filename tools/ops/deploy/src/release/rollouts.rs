@@ -1,5 +1,7 @@
 //! Waits for the rollouts of several apps.
 
+use crate::app::feed::Feed;
+use compact::BTreeMap;
 use std::cell::Cell;
 use std::time::Instant;
 
@@ -13,7 +15,6 @@ use tokio::sync::watch;
 use crate::app::outcome::{End, Outcome};
 use crate::app::wait::{WaitOptions, wait_from};
 use ops_context::context::Context;
-use ops_context::failure::Code;
 
 /// Waits for the rollouts of submitted records, side by side.
 pub(super) async fn wait_for_all(
@@ -24,18 +25,27 @@ pub(super) async fn wait_for_all(
     let names = BTreeSet::from_iter(records.iter().map(app_of));
     let (dependent, independent): (Vec<_>, Vec<_>) =
         records.iter().partition(|record| awaited(record).iter().any(|it| names.contains(it)));
+    let namespace = |record: &Record| Outcome::of(record, End::Submitted).namespace;
+    let feeds = records.iter().map(namespace).map(|it| (it.clone(), Feed::new(&it, None)));
+    let feeds = BTreeMap::from_iter(feeds);
     let (failed, _) = watch::channel(BTreeSet::new());
     let follow = async |record: &Record, turn: &Cell<Option<Instant>>| {
         let result = tokio::select! {
             biased;
-            result = wait_from(context, record, options, turn) => result,
+            result = wait_from(context, (record, &feeds[&namespace(record)]), options, turn) => result,
             Some(outcome) = blocked(context, record, failed.subscribe()) => Ok(outcome),
         };
         let outcome = result.unwrap_or_else(|error| {
             let Outcome { namespace, app, generation, .. } = Outcome::of(record, End::Failed);
-            Outcome { generation, ..Outcome::failed(&namespace, &app, &error) }
+            let outcome = Outcome { generation, ..Outcome::failed(&namespace, &app, &error) };
+            // The flock goes on without this command.
+            if outcome.is_unwatched() {
+                Outcome { outcome: End::Undecided, ..outcome }
+            } else {
+                outcome
+            }
         });
-        if outcome.outcome == End::Failed && outcome.code != Some(Code::Unreachable) {
+        if outcome.outcome == End::Failed {
             failed.send_modify(|names| names.extend([outcome.name()]));
         }
         outcome

@@ -1,5 +1,7 @@
 //! Reads what the records of a release depend on, and signs them. It changes nothing.
 
+use super::objects;
+use records::Internal;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -135,8 +137,9 @@ impl Release {
         let person = context.person.as_deref().map(|person| (operator.name(), person));
         let signer =
             Signer { id, node: &node, person, key: &key, timeout_ms, values: &values, base, sign };
+        let last_good = self.entry.as_ref().map_or(0, |entry| entry.last_good);
         let follows = earlier.iter().map(|report| report.id).collect();
-        Ok(StagedRelease { script: Script { follows, ..draft.sign(&signer)? }, key })
+        Ok(StagedRelease { script: Script { follows, last_good, ..draft.sign(&signer)? }, key })
     }
 
     /// The deployed apps and the plan, with what only the flock can tell about their versions.
@@ -178,10 +181,9 @@ impl Release {
         context: &Context,
         kept: &BTreeSet<String>,
     ) -> Result<BTreeMap<String, Record>> {
-        let own = self
-            .namespaces()
-            .into_iter()
-            .flat_map(|it| [Key::App(it, ""), Key::Config(it, PREFIX)]);
+        let own = self.namespaces().into_iter().flat_map(|it| {
+            [Key::App(it, ""), Key::Config(it, PREFIX), Key::Config(it, Internal::Source.name())]
+        });
         let values = self.values.iter().filter(|it| it.is_staged()).map(specs::ValueChange::key);
         let kept = kept.iter().filter(|key| !key.starts_with("s/")).cloned();
         let mut stored = BTreeMap::new();
@@ -218,7 +220,7 @@ impl Release {
         let apps = self.state.with(&draft.after_undo, now_ms);
         let undone = begun.with_apps(context, Progress::Undone, &apps).await?;
 
-        let mut values = Vec::new();
+        let mut values = objects::staged(&self.objects, begun)?;
         let stages = [Stage::Stop, Stage::Forward, Stage::Undo, Stage::Confirm];
         for (stage, entry) in stages.into_iter().zip([begun, &done, &undone, &done]) {
             for namespace in self.namespaces() {

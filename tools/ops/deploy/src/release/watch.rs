@@ -1,6 +1,10 @@
 //! Watches a release to its end, and says what has become of each app.
 
+use super::snapshot::Snapshot;
+use super::verdict::{self, Facts, Trials, Verdict};
+use releases::Report;
 use std::time::Duration;
+use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use gossip::Record;
@@ -16,12 +20,13 @@ use crate::app::outcome::{End, Outcome};
 use crate::app::stack::Member;
 use crate::app::wait::WaitOptions;
 use ops_context::context::Context;
-use ops_context::failure::Code;
 
 /// How long after the rollouts the flock may need for its verdict.
 const VERDICT_TIME: Duration = Duration::from_secs(15);
 /// The same, if a rollout has only timed out while its pods crash.
 const LATE_VERDICT_TIME: Duration = Duration::from_secs(3);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What the steps of a release have done.
 #[derive(Default)]
@@ -76,7 +81,7 @@ impl Release {
         }));
         outcomes.sort_by_key(Outcome::name);
 
-        let is_lost = outcomes.iter().any(|it| it.code == Some(Code::Unreachable));
+        let is_lost = outcomes.iter().any(|it| it.is_unwatched() && it.outcome == End::Undecided);
         if let Some(mut run) = run.filter(|_| !options.detach && !is_lost)
             && let Err(error) =
                 Box::pin(self.conclude(context, &mut run, &mut outcomes, options)).await
@@ -113,27 +118,32 @@ impl Release {
         }
 
         let (phase, reason) = (run.report.phase, run.report.reason.clone());
-        let progress = match phase {
-            Phase::Undoing | Phase::Undone => {
-                self.await_return(context, run, outcomes, options).await?
-            }
-            Phase::Paused => {
-                context.note(format!(
-                    "{subject} is not undone: {reason}. Run corrected files, or go back with `quelea rollback`"
-                ));
-                Progress::Failed
-            }
-            _ if has_failed && phase == Phase::Complete => Progress::Failed,
-            _ => Progress::Submitted,
-        };
+        let is_undoing = matches!(phase, Phase::Undoing | Phase::Undone);
+        // The former versions cannot run without their files.
+        if is_undoing && self.entry.as_ref().is_none_or(|it| it.edited_volumes.is_empty()) {
+            self.await_return(context, run, options).await?;
+        }
+        let patience = if is_undoing { VERDICT_TIME } else { Duration::ZERO };
+        let verdict = self.verdict(context, &run.report, patience).await?;
+        let is_late = is_undoing && self.mark_undone(context, run, &verdict, outcomes).await?;
         // Success must not be reported for what may yet be undone.
-        let is_open = phase == Phase::Paused || (!phase.is_over() && !run.script.back.is_empty());
+        let is_paused = verdict.state == verdict::State::Paused;
+        let is_open = is_paused || (!phase.is_over() && !run.script.back.is_empty());
         for outcome in outcomes.iter_mut().filter(|it| is_open && has_served && it.is_success()) {
-            outcome.outcome = if phase == Phase::Paused { End::Paused } else { End::Undecided };
+            outcome.outcome = if is_paused { End::Paused } else { End::Undecided };
             (outcome.on_trial, outcome.reason) =
                 (true, format!("{subject} is not complete: {reason}"));
         }
-
+        if !outcomes.iter().all(Outcome::is_success) {
+            context.note(verdict.summary(&subject));
+        }
+        let progress = match phase {
+            _ if is_late => Progress::Partial,
+            _ if is_undoing => Progress::Undone,
+            Phase::Paused => Progress::Failed,
+            Phase::Complete if has_failed => Progress::Failed,
+            _ => Progress::Submitted,
+        };
         let context = &context.after_failover();
         let _ = run.clean_up(context).await;
         let has_remains =
@@ -149,42 +159,79 @@ impl Release {
         Ok(())
     }
 
-    /// Waits until the old versions are ready again.
+    /// The verdict on a release of these apps, once it is final or the time is over.
+    pub async fn verdict(
+        &self,
+        context: &Context,
+        report: &Report,
+        time: Duration,
+    ) -> Result<Verdict> {
+        let (began, mut trials) = (Instant::now(), Trials::default());
+        loop {
+            let now = Snapshot::read(&context.after_failover(), self.namespaces()).await?;
+            let mut apps = now.apps.clone();
+            apps.retain(|app| {
+                report.keys.iter().any(|key| **key == *app.member.record.key)
+                    || self.apps().any(|name| *name == app.member.name())
+            });
+            let facts = now.facts(report.revision, &apps);
+            let listed =
+                now.releases.iter().find(|it| it.id == report.id && it.phase != report.phase);
+            let facts =
+                Facts { release: listed.or(Some(report)), newest: report.revision, ..facts };
+            let verdict = verdict::judge(&facts, &mut trials);
+            if verdict.state != verdict::State::Progressing || began.elapsed() >= time {
+                return Ok(verdict);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Shows the rollouts of the former versions.
     async fn await_return(
         &self,
         context: &Context,
         run: &Run,
-        outcomes: &mut [Outcome],
         options: &WaitOptions,
-    ) -> Result<Progress> {
-        let (mut undone, now) =
-            (self.touched(), State::read(&context.after_failover(), self.namespaces()).await?);
+    ) -> Result<()> {
+        let now = State::read(&context.after_failover(), self.namespaces()).await?;
         let members = now.apps.values().map(|app| &app.member);
         let back = members
             .filter(|it| it.record.rev == Stage::Undo.rev(run.script.id) && !it.submission.stopped);
-        let mut progress = Progress::Undone;
         for late in wait_for_all(context, options, back.map(|it| it.record.clone()).collect()).await
         {
             if !late.is_success() {
                 context.note(format!("{} is not back yet: {}", late.name(), late.reason));
-                undone.remove(&late.name());
-                progress = Progress::Partial;
             }
         }
-        undone.retain(|name| now.apps.get(name).is_none_or(|app| !app.has_completed()));
+        Ok(())
+    }
 
+    /// Corrects the outcomes of a release that the flock has undone. Returns whether a former
+    /// version is not ready.
+    async fn mark_undone(
+        &self,
+        context: &Context,
+        run: &Run,
+        verdict: &Verdict,
+        outcomes: &mut [Outcome],
+    ) -> Result<bool> {
+        let (mut undone, now) =
+            (self.touched(), State::read(&context.after_failover(), self.namespaces()).await?);
+        undone.retain(|name| now.apps.get(name).is_none_or(|app| !app.has_completed()));
         let cause = Some(run.report.reason.as_str()).filter(|reason| !reason.is_empty());
         let cause = cause.unwrap_or(crate::app::wait::RELEASE_FAILED);
-        let has_served = outcomes.iter().all(Outcome::is_success);
+        let (has_served, is_back) =
+            (outcomes.iter().all(Outcome::is_success), verdict.state == verdict::State::Undone);
         for outcome in outcomes.iter_mut().filter(|it| has_served || undone.contains(&it.name())) {
             if outcome.is_success() || outcome.reason == crate::app::wait::RELEASE_FAILED {
                 cause.clone_into(&mut outcome.reason);
             }
             if outcome.outcome != End::Failed {
-                outcome.outcome = End::Undone;
+                outcome.outcome = if is_back { End::Undone } else { End::Failed };
             }
         }
-        Ok(progress)
+        Ok(!is_back)
     }
 
     /// Names the apps and secrets that are not as before the release. Returns whether a new

@@ -24,6 +24,7 @@ use ops_context::text;
 
 mod input;
 mod local;
+pub mod patch;
 
 pub use input::Input;
 pub use local::LocalFiles;
@@ -81,6 +82,18 @@ pub async fn export(
     let bytes = download(body, owner, &volume.node, out).await;
     let bytes = with_senders_cause(bytes, &endpoint, &volume).await?;
     Ok(Summary::new(owner, volume.node, bytes))
+}
+
+/// Writes the files of a numbered copy of a named volume as a tar.
+pub async fn export_copy(
+    context: &Context,
+    owner: &Owner,
+    (node, kept): (&str, &str),
+    out: &mut impl Write,
+) -> Result<()> {
+    let route = format!("{}?kept={}", path(routes::export_volume_tar, owner), escape(kept));
+    let tar = context.reach(node).await?.send(Method::POST, &route, client::empty()).await?;
+    download(tar.into_body(), owner, node, out).await.map(drop)
 }
 
 /// A stream that breaks off does not say why, so this asks the node that has sent it.

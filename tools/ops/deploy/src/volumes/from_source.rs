@@ -128,6 +128,7 @@ async fn replace<'a>(
         if request.into.is_none() && steps.iter().any(has_newer) {
             context.note("the newest backup is still of the replaced data; once you have checked the result, run `quelea backup now`");
         }
+        note_later_jobs(context, &steps).await?;
         if let Some(project) = &request.into {
             context.note(format!(
                 "the secrets of {project} are unchanged, but a restored database has the passwords \
@@ -148,6 +149,36 @@ async fn replace<'a>(
     }
     start(context, &apps, None).await.with_context(|| format!("{error:#}"))?;
     Err(error.context("nothing was restored, and the apps start again"))
+}
+
+/// A migration that has completed does not run again by itself, although its effect is gone.
+async fn note_later_jobs(context: &Context, steps: &[Step<'_>]) -> Result<()> {
+    for namespace in BTreeSet::from_iter(steps.iter().map(|step| &step.to.namespace)) {
+        let own = steps.iter().filter(|step| step.to.namespace == *namespace);
+        let time_ms = own.map(|step| step.source.time_ms).min().unwrap_or(0);
+        let route = format!("{}?namespace={namespace}", client::routes::apps());
+        let apps: Vec<client::types::App> = context.endpoint.get(&route).await?;
+        for job in crate::app::stack::members(context, [namespace.as_str()].into()).await? {
+            let version = &job.submission;
+            let has_completed = apps
+                .iter()
+                .any(|it| it.app == version.app && it.phase == client::types::AppPhase::Completed);
+            // A release repeats the records of jobs that it does not run.
+            let ran_ms =
+                if version.revision_ms == 0 { job.record.at_ms } else { version.revision_ms };
+            if has_completed
+                && ran_ms.max(version.restarted_ms) > time_ms
+                && job.spec.as_ref().is_some_and(|it| it.runs_as().is_none())
+            {
+                let name = job.name();
+                context.reporter().warn(&format!(
+                    "the restored data is from before job {name} ran, so it lacks what that has done; \
+                     `quelea restart {name}` runs it again"
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// What to do about an app that an unfinished restore has stopped.

@@ -17,9 +17,37 @@ fn main() -> io::Result<ExitCode> {
     let mode = env::args().nth(1).unwrap_or_default();
     match mode.as_str() {
         "serve" | "one-off" => serve(&mode).map(|()| ExitCode::SUCCESS),
+        "show" => {
+            println!("{}", versions().join(" "));
+            Ok(ExitCode::SUCCESS)
+        }
+        "stay" => stay(),
         "succeed" => Ok(ExitCode::SUCCESS),
         _ => Ok(ExitCode::FAILURE),
     }
+}
+
+/// The versions that this pod has got by variables and by mounted files.
+fn versions() -> Vec<String> {
+    let variables = ["VERSION", "SETTING"].map(|name| env::var(name).ok());
+    let files = ["/site/version", "/app/version"].map(|path| fs::read_to_string(path).ok());
+    variables.into_iter().chain(files).flatten().map(|text| text.trim().to_owned()).collect()
+}
+
+/// Stays up, unless a version is broken, its database is late, or its volume is poisoned.
+fn stay() -> io::Result<ExitCode> {
+    let (version, mark) = (env::var("VERSION").unwrap_or_default(), "/data/poison");
+    match env::var("DATA").as_deref() {
+        Ok("poison") => fs::write(mark, "")?,
+        Ok(heals) if heals == version => drop(fs::remove_file(mark)),
+        _ => {}
+    }
+    let not_before_s = env::var("NOT_BEFORE").ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+    let is_broken = versions().iter().any(|version| version.ends_with('!'));
+    if is_broken || fs::exists(mark)? || now_ns() / 1_000_000_000 < not_before_s {
+        return Ok(ExitCode::FAILURE);
+    }
+    idle()
 }
 
 fn now_ns() -> u128 {

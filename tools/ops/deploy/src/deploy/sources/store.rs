@@ -1,6 +1,8 @@
 //! The records of source objects: one config for each, so that commands on different files do not
 //! overwrite each other. The values of a Secret are secrets of their own.
 
+use crate::app::author;
+use crate::release::objects::ObjectChange;
 use std::fmt;
 
 use anyhow::{Context as _, Result};
@@ -48,6 +50,9 @@ pub(super) struct Entry {
     pub(super) text: String,
     /// For each key of a Secret, the name of its secret.
     pub(super) secrets: BTreeMap<String, String>,
+    /// The namespaces of the key that has stored it; empty for all. Its signature adds to them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) author_namespaces: Vec<String>,
     #[serde(skip)]
     pub(super) values: BTreeMap<String, ValueObject>,
 }
@@ -58,7 +63,7 @@ impl fmt::Display for Entry {
     }
 }
 
-fn key(namespace: &str, suffix: &str) -> String {
+pub(super) fn key(namespace: &str, suffix: &str) -> String {
     Key::Config(namespace, &format!("{PREFIX}{suffix}")).to_string()
 }
 
@@ -125,13 +130,22 @@ impl SourceSet {
     }
 
     pub(super) async fn read(&mut self, context: &Context) -> Result<()> {
+        let trust = context.trust().await?;
+        self.operator = Some(context.operator()?.name().to_owned());
         for namespace in self.namespaces.clone() {
-            for Record { key, body, .. } in records(context, &namespace).await? {
-                let body = body.as_deref().unwrap_or_default();
-                if *key == self.notes_key() {
+            for record in records(context, &namespace).await? {
+                let (key, body) = (&record.key, record.body.as_deref().unwrap_or_default());
+                self.signers.insert(key.to_string(), record.writer.to_string());
+                self.bodies.insert(key.to_string(), String::from_utf8_lossy(body).into_owned());
+                if key.ends_with(super::files::NAME) {
+                    continue;
+                }
+                if **key == self.notes_key() {
                     self.notes.fill(serde_json::from_slice(body).unwrap_or_default());
-                } else if let Ok(entry) = serde_json::from_slice(body) {
+                } else if let Ok(entry) = serde_json::from_slice::<Entry>(body) {
                     let mut entry = Entry { namespace: namespace.clone(), ..entry };
+                    let limits = [&author::limits(&trust, &record)[..], &entry.author_namespaces];
+                    entry.author_namespaces = author::intersection(&namespace, &limits);
                     entry.open(context).await?;
                     self.before.insert(key.to_string(), entry);
                 }
@@ -140,17 +154,66 @@ impl SourceSet {
         Ok(())
     }
 
-    /// Writes what the command changes.
-    pub(in crate::deploy) async fn store(&self, context: &Context) -> Result<()> {
-        let gone = self.before.iter().filter(|(key, _)| !self.after.contains_key(*key));
-        for (key, entry) in self.after.iter().chain(gone) {
-            let body = |all: &Entries| all.get(key).map(serde_json::to_vec).transpose();
-            if body(&self.before)? != body(&self.after)? {
-                write(context, key, body(&self.after)?)
-                    .await
-                    .with_context(|| format!("cannot store {entry}"))?;
-            }
+    /// The records that the command changes.
+    pub(in crate::deploy) fn changes(&self) -> Result<Vec<ObjectChange>> {
+        let mut changes = Vec::new();
+        for key in BTreeSet::from_iter(self.before.keys().chain(self.after.keys())) {
+            let [old, new] = [&self.before, &self.after].map(|all| all.get(key));
+            let [before, after] = [old, new].map(|it| it.map(serde_json::to_string).transpose());
+            let (before, after) = (before?, after?);
+            // A limited key does not repeat its limits in its own objects.
+            let is_stored = after.as_ref() == self.bodies.get(key)
+                && self.signers.get(key) == self.operator.as_ref();
+            let Some(entry) = new.or(old).filter(|_| before != after && !is_stored) else {
+                continue;
+            };
+            let is_undone = old.is_some() || entry.app.is_none();
+            changes.push(ObjectChange {
+                key: key.clone(),
+                is_edit: old.map(|it| &it.text) != new.map(|it| &it.text) && entry.app.is_none(),
+                is_undone,
+                is_rolled_back: is_undone && entry.kind != "Secret",
+                before,
+                after,
+            });
         }
+        if let Some((key, after)) =
+            self.files.clone().filter(|(key, it)| self.bodies.get(key) != it.as_ref())
+        {
+            let (before, is_edit) = (self.bodies.get(&key).cloned(), false);
+            changes.push(ObjectChange {
+                key,
+                before,
+                after,
+                is_edit,
+                is_undone: true,
+                is_rolled_back: true,
+            });
+        }
+        Ok(changes)
+    }
+
+    /// One line for each object besides workloads that the command adds or changes.
+    pub(in crate::deploy) fn edits(&self) -> impl Iterator<Item = String> {
+        self.after.iter().filter(|(_, it)| it.app.is_none()).filter_map(|(key, new)| {
+            match self.before.get(key) {
+                Some(old) if old.text == new.text => None,
+                Some(_) => Some(format!("{new} changes")),
+                None => Some(format!("{new} is added to the project")),
+            }
+        })
+    }
+
+    /// Writes what the command changes, if no release does.
+    pub(in crate::deploy) async fn store(&self, context: &Context) -> Result<()> {
+        for ObjectChange { key, after, .. } in self.changes()? {
+            let written = write(context, &key, after.map(String::into_bytes)).await;
+            written.context("cannot store a source object")?;
+        }
+        self.store_notes(context).await
+    }
+
+    pub(in crate::deploy) async fn store_notes(&self, context: &Context) -> Result<()> {
         if self.notes[0] != self.notes[1] {
             write(context, &self.notes_key(), Some(serde_json::to_vec(&self.notes[1])?)).await?;
         }
@@ -170,7 +233,12 @@ pub async fn forget(context: &Context, apps: &[Member], namespace: Option<&str>)
             }
             .key(),
         );
-        keys.extend((it.revision > 0).then(|| key(&it.namespace, "notes")));
+        keys.extend(
+            ["notes", super::files::NAME]
+                .map(|name| key(&it.namespace, name))
+                .into_iter()
+                .filter(|_| it.revision > 0),
+        );
     }
     if let Some(namespace) = namespace {
         keys.extend(records(context, namespace).await?.iter().map(|it| it.key.to_string()));

@@ -3,53 +3,20 @@
 //! A volume is filled before its first app exists. Later edits follow only while nothing has
 //! written to it: a receipt in the flock describes both sides as they were after the last copy.
 
-use std::io;
+use crate::release::edits;
+use crate::release::revisions::Entry;
+use crate::volumes::receipt::{self, Origin, Receipt, fingerprint, key, store};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use records::Key;
 use sched::Owner;
-use serde::{Deserialize, Serialize};
 
 use super::inventory::Inventory;
 use crate::deploy::work_tree;
 use crate::specs::Change;
 use crate::specs::foreign::ComposeOptions;
-use crate::volumes::archive::{self, Input, LocalFiles};
-use crate::volumes::target::OneVolume;
-use crate::volumes::{current, named};
+use crate::volumes::archive::LocalFiles;
 use ops_context::context::Context;
-
-/// Begins the names of the configs that hold receipts.
-const PREFIX: &str = records::Internal::Receipt.name();
-
-#[derive(Default, Deserialize, Serialize)]
-struct Receipt {
-    /// Of the local files; empty while a copy is under way.
-    digest: String,
-    /// Their [`LocalFiles::content_digest`]; empty in a receipt of release 0.4.
-    #[serde(default)]
-    content: String,
-    /// The volume's fingerprint.
-    volume: Option<u64>,
-    /// Its epoch, and the fingerprint that a move keeps.
-    #[serde(default)]
-    portable: Option<(u64, u64)>,
-    /// `None` in a receipt of release 0.4.
-    #[serde(default)]
-    origin: Option<Origin>,
-}
-
-/// Where copied files came from.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-struct Origin {
-    /// Hashes of the path on that machine, and of the path in its work tree or else the same.
-    path: u64,
-    place: u64,
-    entries: u64,
-    is_tracked: bool,
-    is_import: bool,
-}
 
 impl Origin {
     fn of(options: &ComposeOptions, path: &Path, files: &LocalFiles) -> Self {
@@ -72,33 +39,6 @@ impl Origin {
     }
 }
 
-impl Receipt {
-    /// Whether the volume, which is like `now`, has the copied files and no others.
-    fn is_unwritten(&self, now: &Self) -> bool {
-        let has_only_moved = self
-            .portable
-            .zip(now.portable)
-            .is_some_and(|(old, new)| old.0 != new.0 && old.1 == new.1);
-        now.volume.is_some() && (self.volume == now.volume || has_only_moved)
-    }
-
-    /// Large files are read only if the quick comparison fails.
-    fn describes(&self, files: &LocalFiles) -> io::Result<bool> {
-        Ok(self.digest == files.digest
-            || !self.content.is_empty() && self.content == files.content_digest()?)
-    }
-}
-
-/// The volume's side of a receipt; empty if a write might not show.
-async fn fingerprint(context: &Context, owner: &Owner) -> Result<Receipt> {
-    if named::get(context, owner).await?.kind().is_mounted() {
-        return Ok(Receipt::default());
-    }
-    let (_, volume) = current(context, owner).await?;
-    let portable = volume.portable_fingerprint.map(|it| (volume.epoch, it));
-    Ok(Receipt { volume: volume.fingerprint, portable, ..Receipt::default() })
-}
-
 /// A copy that is due.
 #[derive(Clone, Debug)]
 pub(super) struct LocalCopy {
@@ -107,11 +47,7 @@ pub(super) struct LocalCopy {
     files: LocalFiles,
     origin: Origin,
     /// Set if the volume has files, which are replaced.
-    replaces: Option<u64>,
-}
-
-fn key(owner: &Owner) -> String {
-    Key::Config(&owner.namespace, &format!("{PREFIX}{:016x}", owner.hash())).to_string()
+    pub(super) replaces: Option<u64>,
 }
 
 fn not_copied(path: &Path, owner: &Owner) -> String {
@@ -135,8 +71,7 @@ pub(super) async fn due(
     for (owner, path) in change.stack.iter().flat_map(|stack| stack.copies.clone()) {
         let mut receipt = None;
         if let Some(volume) = inventory.named.get(&owner) {
-            let body = context.record(&key(&owner)).await?.and_then(|record| record.body);
-            receipt = body.and_then(|body| serde_json::from_slice::<Receipt>(&body).ok());
+            receipt = receipt::read(context, &owner).await?;
             let is_mounted = volume.kind().is_mounted();
             // An interrupted command has left it. The node refuses the files unless it is empty.
             let is_unfilled = volume.apps.is_empty()
@@ -179,8 +114,8 @@ pub(super) async fn due(
                 continue;
             }
             Some(old) if origin.entries < old.entries => context.reporter().warn(&format!(
-                "{} has {} files fewer than volume {owner}, which loses them; `quelea backup \
-                 restore {owner} --list` shows the copy that keeps them",
+                "{} has {} files fewer than volume {owner}, which loses them; a rollback of the \
+                 project brings them back",
                 path.display(),
                 old.entries - origin.entries
             )),
@@ -207,7 +142,7 @@ impl LocalCopy {
     }
 
     /// The volume exists, and its apps are stopped.
-    pub(super) async fn run(&self, context: &Context) -> Result<()> {
+    pub(super) async fn run(&self, context: &Context, revision: Option<&Entry>) -> Result<()> {
         let Self { owner, path, files, origin, replaces } = self.clone();
         // An app may write when it stops.
         if replaces.is_some() && fingerprint(context, &owner).await?.volume != replaces {
@@ -216,20 +151,17 @@ impl LocalCopy {
         }
         let failure = || format!("cannot copy {} into volume {owner}", path.display());
         let content = files.content_digest().with_context(failure)?;
-        let (digest, progress) = (files.digest.clone(), context.reporter().upload(files.bytes));
-        let input = Input::of_files(path.display().to_string(), files, progress);
-        let volume = OneVolume { owner: owner.clone(), local: None };
-        let imported = archive::import(context, &volume, input, replaces.is_some()).await;
-        imported.with_context(failure)?;
-        let volume = fingerprint(context, &owner).await?;
-        store(context, &owner, Receipt { digest, content, origin: Some(origin), ..volume }).await
+        let receipt = Receipt {
+            digest: files.digest.clone(),
+            content,
+            origin: Some(origin),
+            ..Receipt::default()
+        };
+        let new = edits::NewFiles::Local(path.display().to_string(), files);
+        let copied =
+            edits::replace(context, &owner, (new, receipt), replaces.is_some(), revision).await;
+        copied.with_context(failure)
     }
-}
-
-async fn store(context: &Context, owner: &Owner, receipt: Receipt) -> Result<()> {
-    let (key, body) = (key(owner), serde_json::to_vec(&receipt)?);
-    let last = context.record(&key).await?;
-    context.submit(&context.operator()?.record(&key, last.as_ref(), Some(body))).await.map(drop)
 }
 
 /// After a directory was imported over the copy of a bind mount, its later edits follow.

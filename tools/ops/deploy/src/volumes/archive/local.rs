@@ -91,7 +91,7 @@ impl LocalFiles {
     }
 
     /// Writes a tar. It fails if files have changed since the scan, as under a running database.
-    pub(super) fn pack(&self, out: impl Write) -> io::Result<()> {
+    pub(crate) fn pack(&self, out: impl Write) -> io::Result<()> {
         let (mut tar, mut linked) = (tar::Builder::new(out), HashMap::<_, PathBuf>::new());
         tar.follow_symlinks(false);
         walk(&self.path, &mut |path, name, seen| {
