@@ -107,6 +107,8 @@ struct Entry {
     not_before_ms: u64,
     /// The step that was published last, and when.
     published: (Vec<u64>, u64),
+    /// The address that its commit came from, if this node has taken that.
+    caller: String,
 }
 
 /// Both maps of releases are by the key of the commit.
@@ -166,7 +168,14 @@ impl Coordinator {
             ..Report::default()
         };
         let (machine, published) = (Machine::new(now_ms), Default::default());
-        let entry = Entry { machine, report, due_ms: Some(now_ms), not_before_ms: 0, published };
+        let entry = Entry {
+            machine,
+            report,
+            due_ms: Some(now_ms),
+            not_before_ms: 0,
+            published,
+            caller: String::new(),
+        };
         self.entries.insert(key.to_owned(), entry);
         self.scripts.insert(key.to_owned(), script.without_records());
     }
@@ -235,11 +244,24 @@ impl Coordinator {
         self.entries.values().map(|entry| &entry.report)
     }
 
-    /// The person of the release that has this record; empty if it names none.
+    /// Notes where a record came from, if it is the commit of a release.
+    pub fn set_caller(&mut self, now_ms: u64, key: &str, caller: String, gossip: &Gossip) {
+        if commit::parse(key).is_some_and(|(_, commit)| commit == key) {
+            self.load(now_ms, key, gossip);
+            self.entries
+                .get_mut(key)
+                .into_iter()
+                .for_each(|entry| entry.caller.clone_from(&caller));
+        }
+    }
+
+    /// The person and the caller's address of the release that has this record; empty if unknown.
     #[must_use]
-    pub fn person_of(&self, record: &Record) -> &str {
-        let has_it = |script: &&Script| script.writes().any(|write| write.hash == record.hash);
-        self.scripts.values().find(has_it).map_or("", |script| &script.person)
+    pub fn author_of(&self, record: &Record) -> (&str, &str) {
+        let has_it =
+            |(_, script): &(&String, &Script)| script.writes().any(|it| it.hash == record.hash);
+        let Some((key, script)) = self.scripts.iter().find(has_it) else { return ("", "") };
+        (&script.person, self.entries.get(key).map_or("", |entry| &entry.caller))
     }
 
     /// The leases whose clients are gone, each with its namespace.

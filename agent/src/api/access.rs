@@ -188,11 +188,19 @@ fn person(headers: &HeaderMap) -> String {
     text[..text.floor_char_boundary(client::PERSON_BYTES_MAX)].to_owned()
 }
 
+pub(super) fn address_of(caller: &Caller) -> String {
+    match caller {
+        Caller::Root => "unix socket".to_owned(),
+        Caller::Operator(peer) | Caller::Node(peer) => peer.from.to_string(),
+    }
+}
+
 fn audit_entry(action: AuditAction, (caller, person): (&Caller, String), node: &str) -> Change {
-    let (name, from) = match caller {
-        Caller::Root => ("root", "unix socket".to_owned()),
-        Caller::Operator(peer) | Caller::Node(peer) => (peer.name.as_str(), peer.from.to_string()),
+    let name = match caller {
+        Caller::Root => "root",
+        Caller::Operator(peer) | Caller::Node(peer) => peer.name.as_str(),
     };
+    let from = address_of(caller);
     let (from, person) = match &action.signer {
         Some(signer) if signer != name => {
             // A caller that passes on another operator's record cannot speak for that one.

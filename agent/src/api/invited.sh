@@ -13,7 +13,8 @@ main() {
         mkdir -p /usr/local/bin
         quelead=$(mktemp /usr/local/bin/quelead.XXXXXX)
         trap 'rm -f "$quelead"' EXIT
-        curl -fsSk --pinnedpubkey "$pin" "https://$at/join/$ticket/quelead" -o "$quelead" ||
+        # AppArmor may keep curl from opening a file here.
+        curl -fsSk --pinnedpubkey "$pin" "https://$at/join/$ticket/quelead" >"$quelead" ||
             fail "cannot download quelead from $at: run the join command again"
         chmod 755 "$quelead"
     }

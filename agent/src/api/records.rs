@@ -64,6 +64,7 @@ pub(super) struct Origin {
 pub(super) async fn submit(
     State(shared): State<ServerState>,
     Extension(grants): Extension<Grants>,
+    Extension(caller): Extension<identity::tls::Caller>,
     Query(Origin { restore }): Query<Origin>,
     body: Body,
 ) -> Result<Response, ApiError> {
@@ -81,7 +82,10 @@ pub(super) async fn submit(
     if !is_restored {
         check_signer_expiry(&shared.trust, &record)?;
     }
-    let (action, taken) = shared.core.command(Submit { record, is_restored }).await?;
+    let (action, taken) = shared
+        .core
+        .command(Submit { record, is_restored, from: super::access::address_of(&caller) })
+        .await?;
     let (accepted, durable) = taken?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {
         Ok(Ok(())) => {

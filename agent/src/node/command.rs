@@ -85,10 +85,13 @@ type InitError = oneshot::Receiver<String>;
 
 commands! { n:
     /// Stores a record that an operator has signed, and describes the change for the audit log.
-    Submit { record: gossip::Record, is_restored: bool } -> (Option<AuditAction>, SubmitResult) = (
-        admission::audit_action(&record, &n.cluster),
-        admission::submit(record, is_restored, &mut n.cluster, &n.images, &n.network, &mut n.out),
-    );
+    Submit { record: gossip::Record, is_restored: bool, from: String } -> (Option<AuditAction>, SubmitResult) = {
+        let (action, key) = (admission::audit_action(&record, &n.cluster), record.key.clone());
+        let result =
+            admission::submit(record, is_restored, &mut n.cluster, &n.images, &n.network, &mut n.out);
+        n.releases.set_caller(n.cluster.clock.now_us() / 1000, &key, from, n.cluster.gossip());
+        (action, result)
+    };
     /// Admits a machine that presents an invite.
     Admit { ticket: String } -> Result<(Admission, oneshot::Receiver<()>), Error>
         = admission::admit(&ticket, &mut n.cluster, &n.images, &n.network, &mut n.out);

@@ -360,12 +360,12 @@ impl Shell for Node {
 
     fn admit(&mut self, record: gossip::Record, is_confirmation: bool) -> Option<String> {
         let Self { cluster, images, network, releases, out, .. } = self;
-        let person = releases.person_of(&record);
+        let author = releases.author_of(&record);
         let name = record.key.split_once('/').map_or("", |(_, name)| name).to_owned();
         let result = super::releases::publish(
             record,
             is_confirmation,
-            person,
+            author,
             cluster,
             images,
             network,

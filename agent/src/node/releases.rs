@@ -15,7 +15,7 @@ use crate::events::About;
 pub(super) fn publish(
     record: Record,
     is_confirmation: bool,
-    person: &str,
+    (person, caller): (&str, &str),
     cluster: &mut Cluster,
     images: &Images,
     network: &Network,
@@ -36,7 +36,10 @@ pub(super) fn publish(
         return Ok(());
     };
     let (at_ms, node) = (cluster.clock.wall_ms(), cluster.name().to_owned());
-    let (who, from) = (signer.unwrap_or_default(), "a release".to_owned());
+    let (who, from) = (
+        signer.unwrap_or_default(),
+        if caller.is_empty() { "a release" } else { caller }.to_owned(),
+    );
     let person = person.to_owned();
     let change =
         Change { at_ms, node, who, person, verb, what, from, before, after, host_access, detail };

@@ -425,7 +425,7 @@ impl Rig {
         record: gossip::Record,
     ) -> Result<(client::types::SubmitResponse, tokio::sync::oneshot::Receiver<()>), (u16, String)>
     {
-        self.command(Submit { record, is_restored: false }).1.map_err(refusal)
+        self.command(Submit { record, is_restored: false, from: String::new() }).1.map_err(refusal)
     }
 
     pub(crate) fn part<P: Part>(&self) -> &P {

@@ -5,6 +5,7 @@ pub(crate) mod basic_auth;
 pub(crate) mod forward_auth;
 pub(crate) mod rate_limit;
 
+use crate::options::Range;
 use std::net::{IpAddr, SocketAddr};
 
 use hyper::HeaderMap;
@@ -57,15 +58,25 @@ impl Origin {
     }
 }
 
+/// Any pod can arrive from a node's address. So a range that only surrounds it does not admit it.
+fn is_listed(ranges: &[Range], client: IpAddr, nodes: &[IpAddr]) -> bool {
+    let is_node = nodes.binary_search(&client.to_canonical()).is_ok();
+    let counts = |(base, len): &&Range| {
+        !is_node || *len == 0 || *len == if base.is_ipv4() { 32 } else { 128 }
+    };
+    ranges.iter().filter(counts).any(|range| contains(std::slice::from_ref(range), client))
+}
+
 /// Returns the client's certificate if the route requires one.
 pub(crate) fn admit(
     client: &Client,
-    origin: Origin,
+    (origin, nodes): (Origin, &[IpAddr]),
     route: &Route,
     host: &str,
 ) -> Result<Option<HeaderValue>, Page> {
     let guards = &route.options.guards;
-    if !route.admits(origin.ip) || guards.from.as_ref().is_some_and(|it| !contains(it, origin.ip)) {
+    let mut lists = route.from.iter().chain(&guards.from);
+    if !lists.all(|ranges| is_listed(ranges, origin.ip, nodes)) {
         return Err(Page::Forbidden);
     }
     if let Some(limit) = guards.rate_limit {
@@ -108,5 +119,15 @@ mod tests {
         ] {
             assert_eq!(seen(peer, lines).as_deref(), expected, "{peer} {lines:?}");
         }
+    }
+
+    #[test]
+    fn a_nodes_address_is_admitted_only_by_itself_or_with_all() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let admits =
+            |base, len, client| is_listed(&[(ip(base), len)], ip(client), &[ip("10.0.0.1")]);
+        assert!(admits("10.0.0.0", 8, "10.0.0.2") && !admits("10.0.0.0", 8, "10.0.0.1"));
+        assert!(!admits("10.0.0.0", 8, "::ffff:10.0.0.1"));
+        assert!(admits("10.0.0.1", 32, "10.0.0.1") && admits("0.0.0.0", 0, "10.0.0.1"));
     }
 }

@@ -131,7 +131,7 @@ impl Exchange<'_> {
             let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
             return pages::redirect(308, format!("https://{host}{path}")).map(own);
         }
-        let certificate = guards::admit(client, origin, route, &host)?;
+        let certificate = guards::admit(client, (origin, &snapshot.nodes), route, &host)?;
         if let Some(users) = &route.options.guards.basic_auth {
             let passwords = &client.server.shared.passwords;
             Box::pin(passwords.check(users, &head.headers, (route.to, origin.ip))).await?;

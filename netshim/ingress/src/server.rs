@@ -44,6 +44,7 @@ pub(crate) struct Snapshot {
     pub(crate) thumbprint: String,
     pub(crate) proxies: Vec<Range>,
     pub(crate) trusted_proxies: Vec<Range>,
+    pub(crate) nodes: Vec<std::net::IpAddr>,
     pub(crate) client_timeout: Duration,
 }
 
@@ -55,6 +56,7 @@ impl Snapshot {
             routes: Table::new(setup.routes),
             thumbprint: setup.thumbprint,
             proxies: setup.proxies,
+            nodes: setup.nodes,
             trusted_proxies: setup.trusted_proxies,
             client_timeout: Duration::from_millis(
                 setup.client_timeout_ms.unwrap_or(CLIENT_TIMEOUT_MS),

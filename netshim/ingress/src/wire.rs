@@ -70,6 +70,8 @@ pub struct Setup {
     pub client_timeout_ms: Option<u64>,
     /// Log upstream errors.
     pub debug: bool,
+    /// The addresses of the nodes, in order. Pods arrive from them.
+    pub nodes: Vec<std::net::IpAddr>,
 }
 
 /// The process's reply to every message.

@@ -74,6 +74,8 @@ pub(super) struct Member {
     /// The roles that another sign-in would give.
     pub(super) other_roles: Vec<String>,
     pub(super) expires_ms: u64,
+    /// A forge's token lasts some minutes, and cannot be revoked.
+    pub(super) is_job: bool,
 }
 
 /// The sender of a request.

@@ -53,7 +53,7 @@ pub(super) fn verify(
     let found = open(token, roles).filter(|(claims, _)| !sign_outs.contains(claims));
     let (Claims { person, other_roles, expires_ms, .. }, role) =
         found.ok_or_else(|| unauthorized("this session has ended; sign in again"))?;
-    Ok(Member { person, role, other_roles, expires_ms })
+    Ok(Member { person, role, other_roles, expires_ms, is_job: false })
 }
 
 /// The sessions that were ended at this process, each with its end and its id.

@@ -55,7 +55,7 @@ pub(super) struct Oidc {
 }
 
 /// The jobs of one branch, which sign in with their forge's token.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CiRule {
     pub(super) issuer: String,
@@ -63,6 +63,36 @@ pub(super) struct CiRule {
     pub(super) repository: String,
     pub(super) branch: String,
     pub(super) role: String,
+    /// Names can be registered again, and ids cannot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) repository_id: Option<Id>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) owner_id: Option<Id>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) environment: Option<String>,
+    /// The path of the workflow's file in the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) workflow: Option<String>,
+    /// What may have started the job; by default, what only those who can write to the branch can.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) events: Option<Vec<String>>,
+}
+
+/// Forges send ids as text, and people write them as numbers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged, expecting = "an id, such as 74 or \"74\"")]
+pub(super) enum Id {
+    Number(u64),
+    Text(String),
+}
+
+impl Id {
+    pub(super) fn is(&self, text: &str) -> bool {
+        match self {
+            Self::Number(number) => text == number.to_string(),
+            Self::Text(own) => !text.is_empty() && own == text,
+        }
+    }
 }
 
 /// Everything that the service reads at its start.

@@ -80,7 +80,7 @@ impl Token {
         keys.is_some_and(|(role, issuer)| {
             identity::hex::encode(&role.public) == self.role_key
                 && !role.is_admin()
-                && *record.key == key(&role, &self.name)
+                && is_home(&role, &self.name, &record.key)
                 && !issuer.has_expired(setup::host::wall_ms())
                 && lacking(&issuer, &role).is_none()
         })
@@ -99,6 +99,13 @@ pub(super) fn role_of(text: &str) -> Option<&str> {
 fn key(role: &KeyRecord, name: &str) -> String {
     let namespace = role.namespaces.iter().min().map_or(records::backup::NAMESPACE, String::as_str);
     Key::Config(namespace, &format!("{PREFIX}{name}")).to_string()
+}
+
+/// Whether a token may be stored under this key. Its role may have gained namespaces since.
+fn is_home(role: &KeyRecord, name: &str, key: &str) -> bool {
+    matches!(Key::parse(key), Some(Key::Config(namespace, config))
+        if config.strip_prefix(PREFIX) == Some(name)
+            && (role.namespaces.is_empty() || role.namespaces.iter().any(|it| it == namespace)))
 }
 
 /// A right of the role that the issuer does not have.
@@ -120,7 +127,14 @@ pub(super) async fn of_role(context: &Context) -> Result<Vec<Token>> {
         let token = Token::decode(record, &ring).filter(|token| token.role == operator.name());
         token.filter(|token| token.is_in_force(record, &ring))
     };
-    Ok(context.records(&key(&role, "")).await?.iter().filter_map(own).collect())
+    let mut all = Vec::new();
+    for namespace in &role.namespaces {
+        all.extend(context.records(&Key::Config(namespace, PREFIX).to_string()).await?);
+    }
+    if role.namespaces.is_empty() {
+        all.extend(stored(context).await?.into_iter().map(|(_, record)| record));
+    }
+    Ok(all.iter().filter_map(own).collect())
 }
 
 /// The configs of all tokens that this operator can see, each with its token's name.

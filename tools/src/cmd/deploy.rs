@@ -19,7 +19,8 @@ use crate::output::{Format, rollout};
 
 /// `quelea run`.
 pub(super) async fn run(context: &Context, format: Format, args: &cli::Run) -> Result<ExitCode> {
-    let input = with_env_files(Input::from(&args.apps))?;
+    let input =
+        specs::from_image::prefer_image(context, with_env_files(Input::from(&args.apps))?).await?;
     let options = rollout::show(args.detach, args.timeout);
     if !specs::are_several(&input.all()) {
         return rollout::finish(context, format, &deploy::run(context, &input, &options).await?);

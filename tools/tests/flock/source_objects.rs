@@ -52,5 +52,5 @@ fn an_orphan_that_a_rollback_has_brought_back_is_named() {
     std::fs::remove_file(flock.path("shop/old.toml")).unwrap();
     (0..2).for_each(|_| drop(flock.ok(&["run", &dir, "--remove-orphans"])));
     flock.line("rollback shop");
-    assert!(flock.say(&["run", &dir]).err.contains("left running: shop/old;"));
+    assert!(flock.say(&["run", &dir]).err.contains("shop/old is no longer in"));
 }

@@ -14,6 +14,7 @@ use crate::{run, sim};
 /// This seed renames the database, starts the project, fails a release and moves the volume.
 const SHORT: &str = "--start 742 --seeds 1 --steps 10 --shrink 0";
 const LONG: &str = "--seeds 12 --flocks 3 --shrink 0";
+const TEAM: &str = "--team --seeds 6 --steps 30 --flocks 3";
 const RACKS: &str = "--racks --seeds 3 --steps 16 --flocks 3 --shrink 0";
 
 pub(crate) fn stage(run: &mut Run) -> Result<()> {
@@ -29,7 +30,7 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
         return Ok(());
     }
     let start = sim::first_new_seed()?;
-    [("new", LONG), ("new-racks", RACKS)].iter().try_for_each(|(name, set)| {
+    [("new", LONG), ("new-racks", RACKS), ("new-team", TEAM)].iter().try_for_each(|(name, set)| {
         run.check(name, || play(&run::build_release()?.dir, &format!("--start {start} {set}")))
     })
 }

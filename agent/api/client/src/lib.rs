@@ -14,6 +14,7 @@ pub mod netboot;
 pub mod opener;
 pub mod paths;
 pub mod printable;
+pub mod quotes;
 pub mod routes;
 pub mod strangers;
 pub mod sys;

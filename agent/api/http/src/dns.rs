@@ -40,6 +40,10 @@ pub async fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![address]);
     }
+    // There, a VPN's name servers are not in /etc/resolv.conf.
+    if cfg!(target_os = "macos") {
+        return Ok(tokio::net::lookup_host((host, 0)).await?.map(|it| it.ip()).collect());
+    }
     let hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     let found = in_hosts(&hosts, host);
     if !found.is_empty() {

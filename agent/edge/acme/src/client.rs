@@ -203,6 +203,10 @@ fn authorize(
     if authorization["status"] == "valid" {
         return Ok(Some(kind));
     }
+    // The next order would get it again, with the old error.
+    if authorization["status"] == "pending" {
+        let _ = session.post(url, Some(&json!({ "status": "deactivated" })));
+    }
     Err(diagnosis::challenge(job, &find(&authorization, kind).unwrap_or(challenge)))
 }
 

@@ -1,4 +1,4 @@
-//! The shell around `renewal`: decodes records, runs one task at a time, encodes changes.
+//! The shell around `renewal`: decodes records, runs their tasks side by side, encodes changes.
 
 use std::fmt::Display;
 use std::io::{self, Read as _, Write as _};
@@ -22,6 +22,8 @@ use crate::renewal::{Change, Context, Event, Failure, Host, Renewal, Task};
 
 /// A task sends one challenge and one result.
 const EVENTS_MAX: usize = 2;
+/// The hosts that have a task at one time. Each takes a thread.
+const TASKS_MAX: usize = 8;
 /// The last attempt for a host that is no longer published is kept this long.
 const ATTEMPT_KEEP_S: u64 = 7 * 86_400;
 
@@ -66,7 +68,8 @@ pub struct Manager {
     renewals: BTreeMap<String, Renewal>,
     /// A cache of decoded records and their hosts, since opening a sealed key is expensive.
     entries: BTreeMap<String, (Record, String, Entry)>,
-    task: Option<(String, Receiver<Event>)>,
+    /// By host.
+    tasks: Vec<(String, Receiver<Event>)>,
     waker: (Arc<UnixStream>, UnixStream),
     deadline_s: Option<u64>,
 }
@@ -86,8 +89,8 @@ impl Manager {
         let (sender, receiver) = UnixStream::pair()?;
         receiver.set_nonblocking(true)?;
         let waker = (Arc::new(sender), receiver);
-        let (renewals, entries, task, deadline_s) = Default::default();
-        Ok(Self { node, secret, started_s, renewals, entries, task, waker, deadline_s })
+        let (renewals, entries, tasks, deadline_s) = Default::default();
+        Ok(Self { node, secret, started_s, renewals, entries, tasks, waker, deadline_s })
     }
 
     /// When [`Self::step`] is due, apart from once a minute and after each change.
@@ -107,7 +110,7 @@ impl Manager {
         // An empty socket is no error.
         let _ = self.waker.1.read(&mut [0; 64]);
         self.decode(&view.records);
-        let (task_host, mut events) = self.events();
+        let mut events = self.events();
         let mut entries = BTreeMap::<&str, Vec<(&Record, &Entry)>>::new();
         for (record, host, entry) in self.entries.values() {
             entries.entry(host).or_default().push((record, entry));
@@ -131,14 +134,16 @@ impl Manager {
                     renewal.merge(&cx, writer, slot, entry);
                 }
             }
-            if task_host == host.name {
+            for (_, events) in events.iter_mut().filter(|(name, _)| *name == host.name) {
                 events.drain(..).for_each(|event| renewal.handle(&cx, event));
             }
             renewal.refresh(&cx);
-            if let Some(task) = renewal.next_task(&cx, self.task.is_none()) {
+            let is_idle =
+                self.tasks.len() < TASKS_MAX && self.tasks.iter().all(|it| it.0 != host.name);
+            if let Some(task) = renewal.next_task(&cx, is_idle) {
                 let eab_key = eab_key().map_err(|error| Failure::from(error.to_string()));
                 match self.spawn(view, &host.name, eab_key, task) {
-                    Ok(events) => self.task = Some((host.name.clone(), events)),
+                    Ok(events) => self.tasks.push((host.name.clone(), events)),
                     Err(error) => renewal.handle(&cx, Event::Failed(error.to_string().into())),
                 }
             }
@@ -179,14 +184,17 @@ impl Manager {
         }
     }
 
-    /// The running task's host and new events.
-    fn events(&mut self) -> (String, Vec<Event>) {
-        let Some((host, receiver)) = &self.task else { return Default::default() };
-        let (host, events) = (host.clone(), receiver.try_iter().collect::<Vec<_>>());
-        if events.iter().any(|event| !matches!(event, Event::Challenge(_) | Event::Progress)) {
-            self.task = None;
-        }
-        (host, events)
+    /// The running tasks' hosts and new events.
+    fn events(&mut self) -> Vec<(String, Vec<Event>)> {
+        let mut all = Vec::new();
+        self.tasks.retain(|(host, receiver)| {
+            let events = Vec::from_iter(receiver.try_iter());
+            let goes_on =
+                events.iter().all(|it| matches!(it, Event::Challenge(_) | Event::Progress));
+            all.push((host.clone(), events));
+            goes_on
+        });
+        all
     }
 
     fn spawn(

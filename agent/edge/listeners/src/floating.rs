@@ -17,6 +17,7 @@ use sched::record::{FloatingReport, FloatingRole};
 use wiring::floating::{Action, Election, HANG_US, LEAVING, Link, Peer, View, rank};
 
 use self::bgp::Speaker;
+pub use self::bird::BFD_DOWN;
 pub use self::bird::Settings as BirdSettings;
 use self::hook::Hook;
 

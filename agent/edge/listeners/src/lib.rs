@@ -71,6 +71,8 @@ pub struct Plan {
     pub acme: Arc<acme::View>,
     /// The key of the ACME external account.
     pub eab: Option<Result<Secret, MissingSecret>>,
+    /// The key of the account that it has registered, if the gossip key has changed since.
+    pub account: Option<Secret>,
     /// Log upstream errors.
     pub debug: bool,
 }
@@ -246,6 +248,7 @@ impl Worker {
         state.user_errors = self.users.fill(&mut setup.routes, &plan.users, &self.certificates);
         setup.proxies = plan.acme.settings.all_proxies();
         setup.trusted_proxies.clone_from(&plan.acme.settings.trusted_proxies);
+        setup.nodes = plan.acme.addresses.iter().copied().collect();
         setup.client_timeout_ms = plan.acme.settings.client_timeout_ms;
         if let Some(traffic) = &self.traffic {
             state.slots = traffic.assign(&mut setup.routes);
@@ -269,14 +272,18 @@ impl Worker {
     /// Builds the setup's certificates and challenges.
     fn certify(&mut self, plan: &Plan, state: &mut State) -> Setup {
         let (now_s, mut setup, mut writes) = (now_s(), Setup::default(), Vec::new());
+        let kept = plan.account.as_ref().and_then(|it| self.certificates.open(it).ok());
+        let kept = kept.and_then(|key| key.try_into().ok());
+        let kept = kept.map(|account| acme::View { account, ..acme::View::clone(&plan.acme) });
+        let view = kept.as_ref().unwrap_or(&plan.acme);
         let eab_key = || match &plan.eab {
             Some(secret) => self.certificates.open(secret.as_ref().map_err(Clone::clone)?),
             None => Ok(Vec::new()),
         };
-        let mut statuses = self.acme.step(now_s, &plan.acme, &eab_key, &mut writes);
+        let mut statuses = self.acme.step(now_s, view, &eab_key, &mut writes);
         self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).writes.extend(writes);
         if !statuses.is_empty() {
-            let account = plan.acme.account;
+            let account = view.account;
             self.thumbprint.take_if(|(of, _)| *of != account);
             let derive = || (account, acme::thumbprint(&account).unwrap_or_default());
             setup.thumbprint.clone_from(&self.thumbprint.get_or_insert_with(derive).1);

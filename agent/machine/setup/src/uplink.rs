@@ -32,12 +32,6 @@ pub fn read() -> Uplink {
     parse(|path| std::fs::read_to_string(path).unwrap_or_default())
 }
 
-/// The gateways of the IPv4 default routes.
-#[must_use]
-pub fn default_gateways() -> Vec<Ipv4Addr> {
-    gateways(&std::fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default())
-}
-
 fn parse(file: impl Fn(&str) -> String) -> Uplink {
     let resolvers = |path: &&str| -> Vec<Ipv4Addr> {
         let text = file(path);

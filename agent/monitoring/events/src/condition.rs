@@ -198,6 +198,12 @@ Condition, ConditionReason, Impact;
     /// A router does not get this node's announcements. `state` is BIRD's.
     BgpSessionDown: Failure { peer: String, state: String }
         = "no BGP session with {peer} ({state}); check the router, `quelea node settings` and `quelea logs quelea-system/bgp`";
+    /// The router notices a silent node only after BGP's hold time of 9 s.
+    BfdDown: Limitation { peer: String }
+        = "BFD with {peer} is down; enable it on the router, and let UDP 3784 pass from any source port, or set the node's `ip_local_port_range` to begin at 49152";
+    /// BGP is on, but no router is told of the floating addresses.
+    BgpWithoutPeers: Failure {}
+        = "no node has a BGP peer, so the floating addresses are unreachable; set `bgp.peers` with `quelea node set`";
     /// A published port is not served to IPv6 clients. It is retried every 5 s.
     Ipv6PortsFailed: Limitation { error: String }
         = "published ports are not open for IPv6: {error}";

@@ -148,11 +148,30 @@ impl FloatingAddresses {
             self.uses_bgp && !self.addresses.is_empty() && !cluster.config.bgp.peers.is_empty();
         // A drain stops BIRD's pod too.
         let thread = self.thread.as_ref().filter(|_| is_speaker && !machine.is_evicting());
-        let state = (is_speaker, thread.map(floating::Thread::lost_sessions).unwrap_or_default());
+        let mut lost = thread.map(floating::Thread::lost_sessions).unwrap_or_default();
+        // One node speaks for all. An empty peer stands for none in the whole flock.
+        let is_unannounced = self.uses_bgp
+            && !self.addresses.is_empty()
+            && !is_speaker
+            && cluster
+                .nodes
+                .keys()
+                .find(|node| cluster.is_serving(node))
+                .is_some_and(|it| it == cluster.name())
+            && cluster.nodes.values().all(|node| !node.labels.contains_key(records::bgp::LABEL));
+        lost.extend(is_unannounced.then(Default::default));
+        let state = (is_speaker, lost);
         if state != self.bgp {
-            let lost = state.1.iter().cloned();
-            let conditions = lost.map(|(peer, state)| Condition::BgpSessionDown { peer, state });
-            out.replace_conditions(&[ConditionReason::BgpSessionDown], conditions.collect());
+            let conditions = state.1.iter().cloned().map(|(peer, state)| match &*state {
+                _ if peer.is_empty() => Condition::BgpWithoutPeers {},
+                floating::BFD_DOWN => Condition::BfdDown { peer },
+                _ => Condition::BgpSessionDown { peer, state },
+            });
+            use ConditionReason::{BfdDown, BgpSessionDown, BgpWithoutPeers};
+            out.replace_conditions(
+                &[BgpSessionDown, BfdDown, BgpWithoutPeers],
+                conditions.collect(),
+            );
             out.republish();
             self.bgp = state;
         }

@@ -135,6 +135,12 @@ impl Ingress {
             && let Some((namespace, name)) = settings.eab_secret.split_once('/')
         {
             plan.eab = Some(secret(namespace, name, cluster));
+            plan.account = secret(
+                records::backup::NAMESPACE,
+                records::IngressSettings::ACCOUNT_SECRET,
+                cluster,
+            )
+            .ok();
         }
 
         plan.acme = match self.acme_hosts.as_ref() == Some(&acme_hosts) {

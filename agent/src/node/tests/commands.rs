@@ -84,7 +84,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let body = Submission { stopped, ..submission }.encode();
             let body = Some(body).filter(|_| rng.random_ratio(7, 8));
             let record = rig.operator.record(&key, last.as_ref(), body);
-            let _ = rig.command(Submit { record, is_restored: false });
+            let _ = rig.command(Submit { record, is_restored: false, from: String::new() });
         }
         "Plan" => {
             let body = rig.submission(&document(rng, app)).encode();

@@ -44,6 +44,11 @@ sched::tagged! {
 }
 
 impl IngressSettings {
+    /// The purpose for which the ACME account's key is derived from the gossip key in use.
+    pub const ACCOUNT_PURPOSE: &str = "acme account";
+    /// The secret of the system's namespace that keeps that key through rotations.
+    pub const ACCOUNT_SECRET: &str = "acme-account";
+
     /// The pool, without the addresses that an older client has removed.
     #[must_use]
     pub fn pool(&self) -> Vec<Ipv4Addr> {

@@ -103,7 +103,15 @@ impl Internal {
     /// the former flock's nodes, keys or versions of apps.
     #[must_use]
     pub fn is_recovered(self) -> bool {
-        !matches!(self, Self::Release | Self::Lease | Self::Revision | Self::LostVolumes)
+        !matches!(
+            self,
+            Self::Release
+                | Self::Lease
+                | Self::Revision
+                | Self::LostVolumes
+                | Self::Token
+                | Self::Requests
+        )
     }
 }
 

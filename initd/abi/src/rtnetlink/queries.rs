@@ -4,6 +4,8 @@ use super::*;
 
 const RTM_GETROUTE: u16 = 26;
 const RTM_GETRULE: u16 = 34;
+const RTA_MULTIPATH: u16 = 9;
+const MAIN_TABLE: u8 = 254;
 const IFA_F_DEPRECATED: u8 = 0x20;
 const IFF_LOWER_UP: u32 = 1 << 16;
 
@@ -71,5 +73,32 @@ impl Rtnetlink {
             found = index.zip(of(RTA_GATEWAY).and_then(parse_ip));
         });
         asked.ok().and(found)
+    }
+
+    /// The gateways of the IPv4 default routes in the main table, with each path of a route.
+    ///
+    /// # Errors
+    /// The kernel refuses the request.
+    pub fn default_gateways(&mut self) -> io::Result<Vec<IpAddr>> {
+        let (mut request, mut found) = (Request::new(RTM_GETROUTE, NLM_F_DUMP), Vec::new());
+        request.bytes(&[family(IpAddr::from([0; 4])), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        self.exchange(request, |_, body| {
+            // `struct rtmsg` has the prefix length in its second byte, and the table in its fifth.
+            let Some(([_, 0, _, _, MAIN_TABLE, ..], attributes)) = body.split_first_chunk::<12>()
+            else {
+                return;
+            };
+            let mut add = |from| found.extend(find_attribute(from, RTA_GATEWAY).and_then(parse_ip));
+            add(attributes);
+            // Each `struct rtnexthop` has 8 bytes, begins with its length, and has attributes.
+            let mut hops = find_attribute(attributes, RTA_MULTIPATH).unwrap_or_default();
+            while let Some((hop, rest)) = crate::netlink::u16_at(hops, 0)
+                .and_then(|len| hops.split_at_checked(usize::from(len).max(8)))
+            {
+                add(hop.get(8..).unwrap_or_default());
+                hops = rest;
+            }
+        })?;
+        Ok(found)
     }
 }

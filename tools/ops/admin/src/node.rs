@@ -275,12 +275,13 @@ pub async fn revoke(context: &Context, name: &str) -> Result<()> {
 }
 
 async fn revoke_key(context: &Context, name: &str) -> Result<()> {
-    let bundle = context.bundle()?;
+    let bundle = context.issuer().await?;
     let secrets = values::readable_by(context, name).await?;
     volumes::lost::keep_waiting(context, name).await?;
     // Only this node's records say that its pods have completed. Nothing here may hold up the rest.
     let _ = ops_deploy::project::run_once::delete_leftovers(context, None).await;
-    context.submit(&bundle.certify(Key::NodeKey(name), None)?).await?;
+    let held = context.record(&Key::NodeKey(name).to_string()).await?;
+    context.submit(&bundle.certify_after(Key::NodeKey(name), None, held.as_ref())?).await?;
     values::warn_of(context, name, &secrets);
     // The connected node may be the one that has just been shut out.
     if let Err(error) = values::succession::seal_for_newer_nodes(context).await {

@@ -118,7 +118,7 @@ pub fn machine(args: &Options, target: &Target) -> Result<bool> {
         let Some(found) = found else { return Ok(false) };
         ensure!(!args.purge, "--purge cannot erase the disks of {name}, which boots Quelea");
         ensure!(nodes.answered_by != *name, "you are connected to {name}: choose another --node");
-        context.bundle()?.authority()?;
+        context.issuer().await?;
         leave(&context, name, args).await?;
         if matches!(found.state.as_str(), "alive" | "suspect") {
             power::one(&context, name, Power::Off, args.terms()).await?;

@@ -131,6 +131,10 @@ impl Ssh {
         match output.status.code() {
             Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
             Some(SSH_FAILED) => Err(anyhow!("{}", refused(&self.host, &text))),
+            // A cloud image names the right user on standard output.
+            _ if text.trim().is_empty() => {
+                bail!("{}", last_lines(&String::from_utf8_lossy(&output.stdout)))
+            }
             _ => bail!("{}", last_lines(&text)),
         }
     }

@@ -42,6 +42,8 @@ pub struct Release {
     pub wanted: DesiredState,
     pub plan: Plan,
     pub values: Vec<ValueChange>,
+    /// The keys of the secrets that are deleted once it has succeeded.
+    pub unused_secrets: Vec<String>,
     /// The stored source objects that it changes.
     pub objects: Vec<objects::ObjectChange>,
     /// The project's revision that it makes.
@@ -63,6 +65,7 @@ impl Release {
             plan,
             values,
             objects: Vec::new(),
+            unused_secrets: Vec::new(),
             entry: None,
             on_failure,
             restores: None,

@@ -274,17 +274,25 @@ pub fn are_several(what: &[String]) -> bool {
 /// Whether an argument is a directory of specs. One without specs may share an image's name.
 pub fn is_directory(what: &str) -> bool {
     let path = Path::new(what);
-    let is_path = what.starts_with(['.', '/']) || what.ends_with('/');
-    path.is_dir()
-        && (is_path
-            || imagefs::reference(what).is_err()
-            || foreign::is_project(path, &ComposeOptions::default())
-            || format::is_template(path)
-            || manifests(path).iter().any(|it| text(it).is_ok_and(|it| compose::is_foreign(&it)))
-            || {
-                let specs = entries(path).map(|(specs, _)| specs).unwrap_or_default();
-                specs.iter().any(|file| is_spec_file(file) == Some(true))
-            })
+    path.is_dir() && (cannot_be_image(what) || format::is_template(path) || has_manifests(path))
+}
+
+/// Whether only its manifests make a directory win over the image of its name.
+fn is_manifests_alone(what: &str) -> bool {
+    is_directory(what) && !cannot_be_image(what)
+}
+
+fn has_manifests(dir: &Path) -> bool {
+    manifests(dir).iter().any(|it| text(it).is_ok_and(|it| compose::is_foreign(&it)))
+}
+
+fn cannot_be_image(dir: &str) -> bool {
+    let specs = || entries(Path::new(dir)).map(|(specs, _)| specs).unwrap_or_default();
+    dir.starts_with(['.', '/'])
+        || dir.ends_with('/')
+        || imagefs::reference(dir).is_err()
+        || foreign::is_project(Path::new(dir), &ComposeOptions::default())
+        || specs().iter().any(|file| is_spec_file(file) == Some(true))
 }
 
 /// Parses what may be one spec. A much longer text is none, and its tree would take a hundred times

@@ -195,9 +195,12 @@ impl Call {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
+        // A job's wait for its release may outlast its token, but a stream of logs may not.
+        let is_job = self.caller.member.as_ref().is_some_and(|member| member.is_job);
+        let may_outlast = is_job && !self.head.uri.path().ends_with("/logs");
         tokio::select! {
             () = gone => anyhow::anyhow!("the client has gone"),
-            problem = self.server.revocation(&self.caller) => problem.into(),
+            problem = self.server.revocation(&self.caller), if !may_outlast => problem.into(),
         }
     }
 

@@ -148,7 +148,7 @@ impl From<types::Pod> for Pod {
 
 pub(super) async fn session(call: &Call, _: NoQuery, (): ()) -> Result<Json<Session>> {
     let rights = call.context.limits().await?.map_or_else(Grants::default, |(_, it)| it).words();
-    let Member { person, role, other_roles, expires_ms } =
+    let Member { person, role, other_roles, expires_ms, .. } =
         call.caller.member.clone().unwrap_or_default();
     Ok(Json(Session { person, role, other_roles, rights, expires_ms }))
 }

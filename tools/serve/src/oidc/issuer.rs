@@ -61,7 +61,7 @@ struct Cache {
 pub(super) struct Issuer {
     url: String,
     client: Client,
-    reporter: Arc<dyn Reporter>,
+    pub(super) reporter: Arc<dyn Reporter>,
     cache: Mutex<Cache>,
 }
 

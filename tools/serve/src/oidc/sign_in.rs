@@ -2,6 +2,7 @@
 //!
 //! A cookie carries the flow's random values, so another copy of the service can finish it.
 
+use compact::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,6 +36,7 @@ const FLOW_COOKIE: &str = "__Host-quelea-flow";
 /// The page takes the session out of this one, and deletes it.
 const SESSION_COOKIE: &str = "__Host-quelea-session";
 const SESSION_TIME: Duration = Duration::from_secs(8 * 3600);
+const REASON_BYTES_MAX: usize = 600;
 const DEFAULT_SCOPES: [&str; 2] = ["email", "profile"];
 
 type Client = CoreClient<
@@ -124,7 +126,7 @@ impl SignIn {
         let request = request.set_pkce_verifier(PkceCodeVerifier::new(flow.verifier.clone()));
         let answer = match request.request_async(&|request| self.issuer.call(request)).await {
             Err(RequestTokenError::ServerResponse(refusal)) => {
-                return Err(unauthorized(format!("the provider refuses the sign-in: {refusal}")));
+                return Err(self.refusal(&refusal.to_string()));
             }
             answer => answer.map_err(|error| down(error.into()))?,
         };
@@ -136,7 +138,8 @@ impl SignIn {
             return Err(unauthorized("the ID token is for another client"));
         }
         // Some providers tell groups and names only there.
-        let is_incomplete = claims[self.groups_claim()].is_null() || claims["email"].is_null();
+        let is_incomplete =
+            claim(&claims, self.groups_claim()).is_null() || claims["email"].is_null();
         if let Some(url) = client.user_info_url().filter(|_| is_incomplete) {
             let more = self.issuer.get(url, Some(answer.access_token().secret())).await;
             let more = more.unwrap_or_else(|error| json!(down(error).message));
@@ -153,26 +156,66 @@ impl SignIn {
         self.settings.groups_claim.as_deref().unwrap_or("groups")
     }
 
-    fn member(&self, claims: &Value, chosen: &str) -> Result<Member, Problem> {
-        let email = claims["email"].as_str().filter(|_| claims["email_verified"] != false);
-        let names = [email, claims["preferred_username"].as_str(), claims["sub"].as_str()];
-        let person =
-            super::person(names.into_iter().flatten().find(|it| !it.is_empty()).unwrap_or("?"));
-        let groups = &claims[self.groups_claim()];
-        let groups = groups.as_array().map_or(std::slice::from_ref(groups), Vec::as_slice);
-        let roles = groups.iter().filter_map(|group| self.settings.roles.get(group.as_str()?));
-        let mut roles = compact::BTreeSet::from_iter(roles.cloned());
-        let role = if roles.remove(chosen) { Some(chosen.to_owned()) } else { roles.pop_first() };
-        let role = role.ok_or_else(|| {
-            forbidden(format!(
-                "{person} is in no group that has a role here; the provider's claim `{}` is {}",
-                self.groups_claim(),
-                claims[self.groups_claim()]
-            ))
-        })?;
-        let expires_ms = setup::host::wall_ms() + SESSION_TIME.as_secs() * 1000;
-        Ok(Member { person, role, other_roles: roles.into_iter().collect(), expires_ms })
+    /// The provider's reason goes to the page and to the log.
+    fn refusal(&self, reason: &str) -> Problem {
+        let reason = ops_context::text::shortened(reason, REASON_BYTES_MAX);
+        let message = format!("the provider refuses the sign-in: {reason:?}");
+        self.issuer.reporter.note(&message);
+        unauthorized(message)
     }
+
+    fn member(&self, claims: &Value, chosen: &str) -> Result<Member, Problem> {
+        member(&self.settings.roles, self.groups_claim(), claims, chosen)
+    }
+}
+
+/// A claim by its name, which may be a URL, or else by a path such as `realm_access.roles`.
+fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
+    claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |parent, key| &parent[key]))
+}
+
+fn member(
+    roles: &BTreeMap<String, String>,
+    groups_claim: &str,
+    claims: &Value,
+    chosen: &str,
+) -> Result<Member, Problem> {
+    let is = |value: bool| {
+        claims["email_verified"] == value || claims["email_verified"] == value.to_string()
+    };
+    let email = claims["email"].as_str().filter(|_| !is(false));
+    let names = [email, claims["preferred_username"].as_str(), claims["sub"].as_str()];
+    let person =
+        super::person(names.into_iter().flatten().find(|it| !it.is_empty()).unwrap_or("?"));
+    // Entra ID calls it `xms_edov`.
+    if groups_claim == "email" && !is(true) && claims["xms_edov"] != true {
+        return Err(forbidden(format!(
+            "the provider has not verified the e-mail address of {person}, so it gives no role"
+        )));
+    }
+    let found = claim(claims, groups_claim);
+    let groups = found.as_array().map_or(std::slice::from_ref(found), Vec::as_slice);
+    let roles = groups.iter().filter_map(|group| roles.get(group.as_str()?));
+    let mut roles = compact::BTreeSet::from_iter(roles.cloned());
+    let role = if roles.remove(chosen) { Some(chosen.to_owned()) } else { roles.pop_first() };
+    let role = role.ok_or_else(|| {
+        forbidden(match found {
+            Value::Null if !claims["_claim_names"][groups_claim].is_null() || claims["hasgroups"] == true => format!(
+                "{person} is in too many groups for the provider's token; have it send only the \
+                 groups of this application, or use its roles with `groups_claim = \"roles\"`"
+            ),
+            Value::Null => format!(
+                "{person} is in no group that has a role here: the provider has sent no claim \
+                 `{groups_claim}`; set `groups_claim` to one of {}",
+                Vec::from_iter(claims.as_object().into_iter().flatten().map(|it| it.0.as_str())).join(", ")
+            ),
+            _ => format!(
+                "{person} is in no group that has a role here; the provider's claim `{groups_claim}` is {found}"
+            ),
+        })
+    })?;
+    let expires_ms = setup::host::wall_ms() + SESSION_TIME.as_secs() * 1000;
+    Ok(Member { person, role, other_roles: roles.into_iter().collect(), expires_ms, is_job: false })
 }
 
 type Reply = Result<Response, (StatusCode, String)>;
@@ -187,6 +230,7 @@ struct Answer {
     state: Option<String>,
     code: Option<String>,
     error: Option<String>,
+    error_description: Option<String>,
 }
 
 pub(crate) fn router() -> Router<Arc<Server>> {
@@ -229,10 +273,11 @@ async fn callback(
         let flow = flow.ok_or_else(|| {
             unauthorized("this sign-in has expired, or began at another address; open /login again")
         })?;
-        let error = answer.error.unwrap_or_default();
-        let refusal = || unauthorized(format!("the provider refuses the sign-in: {error:?}"));
-        let (code, client) = (answer.code.ok_or_else(refusal)?, format!("the address {peer}"));
-        server.limits.admit(&client, Instant::now())?;
+        server.limits.admit(&format!("the address {peer}"), Instant::now())?;
+        let Some(code) = answer.code else {
+            let reason = Vec::from_iter(answer.error.into_iter().chain(answer.error_description));
+            return Err(configured(&server)?.1.refusal(&reason.join(": ")));
+        };
         let (_slot, server) = (server.limits.slot("the sign-in")?, server.clone());
         let token = worker::run(async move || {
             let (team, sign_in) = configured(&server)?;
@@ -247,4 +292,80 @@ async fn callback(
         Ok((cookies, Redirect::to("/")).into_response())
     };
     finished.await.map_err(Problem::into_text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The claims that each provider documents, with the manual's `groups_claim`.
+    #[test]
+    fn each_provider_gives_the_role_with_the_manuals_settings() {
+        let manual = include_str!("../../../../docs/reference/sign-in.md");
+        for (provider, name, group, claims) in [
+            (
+                "Keycloak",
+                "realm_access.roles",
+                "devs",
+                json!({ "realm_access": { "roles": ["devs"] } }),
+            ),
+            (
+                "Entra ID",
+                "roles",
+                "devs",
+                json!({ "roles": ["devs"], "_claim_names": { "groups": "src1" } }),
+            ),
+            ("Google", "hd", "example.com", json!({ "hd": "example.com" })),
+            (
+                "Google",
+                "email",
+                "a@example.com",
+                json!({ "email": "a@example.com", "email_verified": true }),
+            ),
+            (
+                "Auth0",
+                "https://example.com/roles",
+                "devs",
+                json!({
+                    "https://example.com/roles": ["devs"], "updated_at": "2025-12-23T10:59:07.841Z", "email_verified": "true",
+                }),
+            ),
+            ("Okta", "groups", "devs", json!({ "groups": ["Everyone", "devs"] })),
+            ("Authentik", "groups", "devs", json!({ "groups": ["devs"], "email_verified": false })),
+        ] {
+            let row =
+                manual.lines().find(|line| line.starts_with(&format!("| {provider} |"))).unwrap();
+            assert!(row.contains(&format!("`{name}`")), "{row}");
+            let mut token =
+                json!({ "iss": "https://i.test", "aud": "a", "sub": "s", "exp": 2, "iat": 1 });
+            token.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
+            serde_json::from_value::<openidconnect::core::CoreIdTokenClaims>(token.clone())
+                .unwrap();
+            let roles = [(group.to_owned(), "shop".to_owned())].into();
+            assert_eq!(
+                member(&roles, name, &token, "").ok().map(|it| it.role).as_deref(),
+                Some("shop"),
+                "{provider}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_its_cause() {
+        let roles = [("a@example.com".to_owned(), "shop".to_owned())].into();
+        for (name, claims, cause) in [
+            ("email", json!({ "email": "a@example.com", "email_verified": false }), "not verified"),
+            (
+                "email",
+                json!({ "email": "a@example.com", "email_verified": "false" }),
+                "not verified",
+            ),
+            ("email", json!({ "email": "a@example.com" }), "not verified"),
+            ("groups", json!({ "_claim_names": { "groups": "src1" } }), "too many groups"),
+            ("groups", json!({ "hd": "example.com" }), "one of hd"),
+        ] {
+            let refusal = member(&roles, name, &claims, "").err().unwrap().message;
+            assert!(refusal.contains(cause), "{refusal}");
+        }
+    }
 }

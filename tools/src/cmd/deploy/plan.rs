@@ -10,9 +10,11 @@ use crate::ops::specs;
 use crate::output::{self, Format};
 
 pub(crate) async fn plan(context: &Context, format: Format, args: &Apps) -> Result<()> {
-    let preview = plan::plan(context, &specs::from_image::with_env_files(args.into())?).await?;
+    let input = specs::from_image::with_env_files(args.into())?;
+    let input = specs::from_image::prefer_image(context, input).await?;
+    let preview = plan::plan(context, &input).await?;
     match (format, preview.apps.as_slice()) {
-        (Format::Json, [view]) if !specs::are_several(&args.all()) => output::json(view)?,
+        (Format::Json, [view]) if !specs::are_several(&input.all()) => output::json(view)?,
         (Format::Json, views) => output::json(&views)?,
         (Format::Name, views) => {
             views.iter().for_each(|view| println!("{}/{}", view.namespace, view.app))

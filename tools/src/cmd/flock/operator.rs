@@ -83,10 +83,38 @@ pub(crate) async fn run(context: &Context, format: Format, action: &Operator) ->
 /// Says what is left to do after a removal.
 fn advise(context: &Context, departure: &Departure) {
     let Departure { name, readable, revoked_operators, invited_nodes, .. } = departure;
+    let Departure { sync_keys, service_roles, ended_tokens, .. } = departure;
+    let is_key = |secret: &&String| {
+        let name = secret.strip_prefix("quelea-system/").unwrap_or_default();
+        let of_sync = name.strip_prefix("sync-").and_then(|it| it.split_once('.'));
+        name == crate::ops::flock::operator::SERVICE_SECRET
+            || of_sync.is_some_and(|(_, file)| {
+                ["operator.key", "operator.pem", "ca.pem", "flock.json"].contains(&file)
+            })
+    };
+    let secrets = readable.secrets.iter().filter(|it| !is_key(it)).cloned().collect();
+    for project in sync_keys {
+        context.note(format!(
+            "{name} could copy the key of the sync of {project}. Replace it: run `quelea sync rm \
+             {project}`, and then repeat its `quelea sync install`."
+        ));
+    }
+    for role in service_roles {
+        context.note(format!(
+            "{name} could copy the key of the role {role} of `quelea serve`. Replace it: run `quelea \
+             flock operator rm {role}`, add it again with `quelea flock operator add`, repeat `quelea \
+             serve install`, and make its tokens anew."
+        ));
+    }
     for (what, names, advice) in [
         (
+            "had issued these tokens, which no longer work",
+            ended_tokens,
+            "Free their names with `quelea serve token rm`, and make new ones",
+        ),
+        (
             "could read these secrets",
-            &readable.secrets,
+            &secrets,
             "To be safe from a copy, rotate them at their source, then run `quelea secret set`",
         ),
         (

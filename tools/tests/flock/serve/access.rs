@@ -19,7 +19,7 @@ fn least_role(id: &str) -> &'static str {
     match id {
         "get_session" | "sign_out" | "list_nodes" | "list_apps" => "any",
         "get_project" | "list_revisions" | "get_revision" | "list_events" | "get_app" => "wall",
-        "list_secrets" | "list_configs" | "get_config" => "wall",
+        "list_secrets" | "list_configs" | "get_config" | "get_files" => "wall",
         "get_logs" => "viewer",
         "plan" | "deploy" | "delete_project" | "delete_app" | "scale_app" => "deployer",
         "stop_project" | "start_project" | "restart_project" | "rollback_project" => "deployer",

@@ -47,7 +47,7 @@ fn an_upload_is_limited_holds_no_turn_and_ends_with_its_client() {
             stopped = service.children().into_iter().find(has_it);
             stopped.is_some_and(|pid| kill(Pid::from_raw(pid), SIGSTOP).is_ok())
         });
-        api.send("POST shop/deploy", &[], &compose(1, "")).expect(202);
+        api.send("POST shop/deploy?wait=60", &[], &compose(1, "")).expect(200);
         let process = format!("/proc/{}", stopped.unwrap());
         assert!(Path::new(&process).exists(), "the deployment has not waited for it");
         drop(endless);

@@ -31,6 +31,8 @@ const SKEW_MAX: Duration = Duration::from_secs(2 * 3600);
 /// Used for a rate limit without `Retry-After`.
 const RETRY_AFTER_DEFAULT_S: u64 = 3600;
 
+static REGISTRATION: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
 pub(super) fn base64url(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
@@ -159,6 +161,8 @@ impl<'a> Session<'a> {
             let sign = |bytes: &[u8]| Ok(base64url(hmac::sign(&key, bytes).as_ref()));
             request["externalAccountBinding"] = jws(&protected, Some(&self.signer.jwk()), &sign)?;
         }
+        // A binding may register only one account, and two requests at once would count twice.
+        let _turn = REGISTRATION.lock();
         self.account = Some(self.post(&url, Some(&request))?.header("location").to_owned());
         Ok(())
     }
@@ -192,7 +196,12 @@ impl<'a> Session<'a> {
     /// Polls an order or an authorization until the CA has decided.
     pub(super) fn wait(&mut self, url: &str) -> Result<Value, Failure> {
         let is_decided = |response: &Response| {
-            !matches!(response.json()["status"].as_str(), Some("pending" | "processing"))
+            // After a failed validation, step-ca and ZeroSSL leave an authorization pending, with
+            // an error in its challenge (RFC 8555, section 8.2).
+            let object = response.json();
+            let mut challenges = object["challenges"].as_array().into_iter().flatten();
+            !matches!(object["status"].as_str(), Some("pending" | "processing"))
+                || challenges.any(|it| it["error"].is_object())
         };
         self.poll(url, is_decided).map(|response| response.json())
     }

@@ -1,5 +1,6 @@
 //! Configures BIRD, which runs in a pod, and reads the state of its sessions (ADR 049).
 
+use abi::rtnetlink::Rtnetlink;
 use std::fmt::Write as _;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,6 +18,11 @@ const REPLY_BYTES_MAX: u64 = 64 << 10;
 const PATIENCE_US: u64 = 3_000_000;
 /// A session is reported after this time without it, and after the second at the start.
 const REPORT_AFTER_US: (u64, u64) = (5_000_000, 20_000_000);
+
+/// BFD is reported after this time without it, in a session that is established.
+const BFD_PATIENCE_US: u64 = 15_000_000;
+/// In place of a session's failure: the session is established, but BFD is not up.
+pub const BFD_DOWN: &str = "BFD is down";
 
 /// A node's BGP settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +42,8 @@ struct Session {
     /// What BIRD says about it; `None` if it is established.
     failure: Option<String>,
     report_us: u64,
+    /// When BFD was last up, or the session was not.
+    bfd_seen_us: u64,
 }
 
 #[derive(Default)]
@@ -92,6 +100,49 @@ fn failure(reply: &str, peer: IpAddr) -> Option<String> {
     (!state.contains("Established")).then_some(state)
 }
 
+/// Whether the reply to `show bfd sessions` has this peer as up.
+fn has_bfd(reply: &str, peer: IpAddr) -> bool {
+    let peer = peer.to_string();
+    // The first line of a table begins with a reply code.
+    let is_peer = |word: &str| word.rsplit('-').next() == Some(&peer);
+    reply
+        .lines()
+        .map(str::split_whitespace)
+        .any(|mut it| it.next().is_some_and(is_peer) && it.nth(1) == Some("Up"))
+}
+
+fn netlink() -> io::Result<Rtnetlink> {
+    use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
+    // Protocol 0 is NETLINK_ROUTE.
+    Ok(Rtnetlink::new(socket_with(
+        AddressFamily::NETLINK,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        None,
+    )?))
+}
+
+/// BIRD starts no session with a peer outside the subnets of the node, and only says `Idle`.
+fn explained(state: String, peer: IpAddr) -> String {
+    let bits = |ip: IpAddr| match ip {
+        IpAddr::V4(ip) => u128::from(ip.to_bits()) << 96,
+        IpAddr::V6(ip) => ip.to_bits(),
+    };
+    let is_near = |own: &abi::rtnetlink::Address| {
+        own.ip.is_ipv4() == peer.is_ipv4()
+            && (bits(own.ip) ^ bits(peer)).leading_zeros() >= own.len.into()
+    };
+    let is_far = || {
+        netlink().and_then(|mut it| it.all_addresses()).is_ok_and(|all| !all.iter().any(is_near))
+    };
+    match state.contains("Idle") && is_far() {
+        true => {
+            "the peer is in no subnet of this node; give the node an address in the peer's".into()
+        }
+        false => state,
+    }
+}
+
 impl Settings {
     /// Sends a command to BIRD's control socket, and returns the reply.
     fn ask(&self, command: &str) -> io::Result<String> {
@@ -127,10 +178,15 @@ impl Bird {
         }
         let reply = self.configure(settings, text).and_then(|()| settings.ask("show protocols"));
         self.answered_us = if reply.is_ok() { now_us } else { self.answered_us };
+        let bfd = reply.as_ref().ok().and_then(|_| settings.ask("show bfd sessions").ok());
         for session in &mut self.sessions {
+            if session.failure.is_some() || bfd.as_ref().is_none_or(|it| has_bfd(it, session.peer))
+            {
+                session.bfd_seen_us = now_us;
+            }
             let was_up = session.failure.is_none();
             session.failure = match &reply {
-                Ok(reply) => failure(reply, session.peer),
+                Ok(reply) => failure(reply, session.peer).map(|it| explained(it, session.peer)),
                 Err(_) if was_up && now_us < self.answered_us + PATIENCE_US => None,
                 Err(error) => Some(format!("BIRD does not answer: {error}")),
             };
@@ -141,14 +197,19 @@ impl Bird {
     }
 
     fn list_sessions(&mut self, now_us: u64, settings: &Settings) {
-        let gateways = || setup::uplink::default_gateways().into_iter().map(IpAddr::V4).collect();
+        let gateways = || netlink().and_then(|mut it| it.default_gateways()).unwrap_or_default();
         let of = |peer: &Option<IpAddr>| peer.map_or_else(gateways, |ip| vec![ip]);
         let peers = Vec::from_iter(settings.peers.iter().flat_map(of));
         self.sessions.retain(|session| peers.contains(&session.peer));
         for peer in peers {
             if self.sessions.iter().all(|session| session.peer != peer) {
                 let report_us = now_us + REPORT_AFTER_US.1;
-                self.sessions.push(Session { peer, failure: Some(String::new()), report_us });
+                self.sessions.push(Session {
+                    peer,
+                    failure: Some(String::new()),
+                    report_us,
+                    bfd_seen_us: now_us,
+                });
             }
         }
     }
@@ -175,13 +236,16 @@ impl Bird {
         self.sessions.iter().any(|it| it.failure.is_none() && it.peer.is_ipv4() == ip.is_ipv4())
     }
 
-    /// The peers without a session, each with the reason.
+    /// The peers without a session, each with the reason, and those with [`BFD_DOWN`].
     pub(super) fn lost_sessions(&self, now_us: u64) -> Vec<(String, String)> {
         if self.sessions.is_empty() {
             return vec![("the gateway".into(), "the node has no IPv4 default route".into())];
         }
-        let due = self.sessions.iter().filter(|session| now_us >= session.report_us);
-        due.filter_map(|it| Some((it.peer.to_string(), it.failure.clone()?))).collect()
+        let state = |it: &Session| match &it.failure {
+            Some(failure) => (now_us >= it.report_us).then(|| failure.clone()),
+            None => (now_us >= it.bfd_seen_us + BFD_PATIENCE_US).then(|| BFD_DOWN.into()),
+        };
+        self.sessions.iter().filter_map(|it| Some((it.peer.to_string(), state(it)?))).collect()
     }
 }
 
@@ -198,5 +262,19 @@ mod tests {
         assert_eq!(of("10.1.1.1"), None);
         assert_eq!(of("10.1.1.11").as_deref(), Some("Idle Error: Bad peer AS"));
         assert!(of("fd00::1").is_some());
+    }
+
+    #[test]
+    fn bfd_is_up_only_for_its_own_peer() {
+        let reply = "1020-bfd1:\n IP address   Interface  State  Since\n 10.0.0.1  eth0  Up  12:00\n \
+                     10.0.0.11  eth0  Down  12:00\n";
+        let is_up = |peer: &str| has_bfd(reply, peer.parse().unwrap());
+        assert_eq!(["10.0.0.1", "10.0.0.11", "10.0.0.2"].map(is_up), [true, false, false]);
+    }
+
+    #[test]
+    fn an_idle_peer_outside_all_subnets_is_explained() {
+        assert!(explained("Idle".into(), "203.0.113.9".parse().unwrap()).contains("no subnet"));
+        assert_eq!(explained("Idle".into(), "127.0.0.9".parse().unwrap()), "Idle");
     }
 }

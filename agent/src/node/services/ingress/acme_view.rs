@@ -10,9 +10,6 @@ use sched::spec::Expr;
 use crate::features::Ingress;
 use crate::node::Cluster;
 
-/// The purpose for which the account key is derived from the gossip key in use.
-const ACCOUNT: &str = "acme account";
-
 /// By host: the selector of its ingress nodes, and the revision of its spec.
 pub(super) type Hosts = BTreeMap<String, (Vec<Expr>, u64)>;
 
@@ -48,7 +45,7 @@ pub(super) fn build(
         settings,
         settings_ms: revision,
         proxy: cluster.config.registry.proxy(),
-        account: cluster.derive_key(ACCOUNT),
+        account: cluster.derive_key(records::IngressSettings::ACCOUNT_PURPOSE),
     }
 }
 

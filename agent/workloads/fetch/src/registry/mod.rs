@@ -363,7 +363,8 @@ impl Client {
         let key = target.token_key();
         let (mut url, mut token, mut authenticated) = (start.clone(), self.token(&key), false);
         let method = if matches!(resource, Resource::Head(_)) { Method::HEAD } else { Method::GET };
-        let mut redirects = 0;
+        // Where a redirect has led to another registry, and its anonymous token.
+        let (mut redirects, mut guest) = (0, None::<(quelea_http::Url, String)>);
         loop {
             let mut headers = vec![(header::ACCEPT, accepted(resource))];
             if let Resource::Blob(_, from @ 1..) = resource {
@@ -373,6 +374,8 @@ impl Client {
             if let Some(token) = token.as_ref().filter(|_| url.same_host(&start)) {
                 headers.push((header::AUTHORIZATION, token.clone()));
             }
+            let guest_token = guest.as_ref().filter(|(host, _)| url.same_host(host));
+            headers.extend(guest_token.map(|(_, token)| (header::AUTHORIZATION, token.clone())));
             let answer = self
                 .http
                 .send_advising(
@@ -394,6 +397,18 @@ impl Client {
                 let fresh = auth::answer(&self.http, target, is_pull, answer.headers()).await?;
                 token = Some(fresh.header);
                 self.cache_token(key.clone(), token.clone().unwrap_or_default(), fresh.lifetime);
+                continue;
+            }
+            if status == StatusCode::UNAUTHORIZED && !url.same_host(&start) && guest.is_none() {
+                // The login is for the first registry alone.
+                let path = url.path().trim_start_matches("/v2/");
+                let name = ["/manifests/", "/blobs/"].iter().find_map(|it| path.rsplit_once(it));
+                let repository = name.map_or(&*target.repository, |it| it.0).to_owned();
+                let (base, trust_command) = (url.clone(), target.trust_command.clone());
+                let other =
+                    Target { base, repository, login: None, is_mirror: false, trust_command };
+                let fresh = auth::answer(&self.http, &other, true, answer.headers()).await?;
+                guest = Some((url.clone(), fresh.header));
                 continue;
             }
             if status.is_redirection() {

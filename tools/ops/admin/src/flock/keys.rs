@@ -1,5 +1,7 @@
 //! Lists and rotates the gossip keys.
 
+use ops_objects::values;
+use records::{IngressSettings, Key};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
@@ -85,6 +87,7 @@ pub async fn rotate(
             next
         }
         None => {
+            keep_acme_account(context, &keys, !evict.is_empty()).await?;
             // Save the key before any node gets it, so that an interrupted rotation can be resumed.
             let next = keys.next(evict.iter().cloned())?;
             next.write(&dir.join(NEXT_FILE))?;
@@ -183,4 +186,31 @@ async fn recipients(
     }
     live.retain(|name| !out.contains(name));
     Ok(live)
+}
+
+/// An external account binding registers only one ACME account, whose key follows from the gossip
+/// key. So that is kept as a secret, unless an evicted node knows it.
+async fn keep_acme_account(
+    context: &Context,
+    keys: &identity::rotation::Ring,
+    evicts: bool,
+) -> Result<()> {
+    let body = context.record(&Key::Ingress.to_string()).await?.and_then(|record| record.body);
+    let settings = body.map(|body| IngressSettings::decode(&body)).transpose()?;
+    let key = Key::Sealed(records::backup::NAMESPACE, IngressSettings::ACCOUNT_SECRET).to_string();
+    let kept = context.record(&key).await?.filter(|record| !record.is_tombstone());
+    let is_bound = settings.is_some_and(|it| !it.eab_kid.is_empty());
+    if is_bound && evicts {
+        context.reporter().warn(
+            "the ACME account changes, so your CA may need a new binding; set one with `quelea \
+             ingress set --eab-kid ID --eab-secret NAME`",
+        );
+    }
+    match (kept, keys.derive(IngressSettings::ACCOUNT_PURPOSE).first()) {
+        (Some(kept), _) if evicts => values::delete(context, &kept).await,
+        (None, Some(seed)) if is_bound && !evicts => {
+            values::seal_for(context, &key, seed, values::circle(&[])).await.map(drop)
+        }
+        _ => Ok(()),
+    }
 }

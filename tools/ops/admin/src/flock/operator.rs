@@ -12,7 +12,7 @@ use gossip::Record;
 use records::{Grants, Key, KeyRecord, Verb};
 use serde::Serialize;
 
-pub use self::removal::{Departure, Removal, remove};
+pub use self::removal::{Departure, Removal, SERVICE_SECRET, remove};
 use self::takeover::take_over;
 use ops_context::context::Context;
 use ops_context::flocks::Hosts;

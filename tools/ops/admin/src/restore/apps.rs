@@ -91,6 +91,13 @@ impl Apps {
     /// Stops the apps of `quelea sync install`, whose keys a flock with a new CA does not know.
     pub(super) fn stop_followers(&mut self) {
         for (name, RestoredApp { submission: app, note, .. }) in &mut self.0 {
+            if app.namespace == records::backup::NAMESPACE && app.app == "serve" {
+                app.stopped = true;
+                *note = format!(
+                    "{name} stays stopped: it has keys of the old flock; add its roles again with \
+                     `quelea flock operator add`, repeat `quelea serve install`, and make new tokens"
+                );
+            }
             if !app.stopped
                 && app.namespace == records::backup::NAMESPACE
                 && app.app.starts_with("sync-")

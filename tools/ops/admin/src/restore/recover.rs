@@ -381,7 +381,13 @@ async fn restore_secrets(
         values::seal_for(context, key, &value, values::circle(&[])).await.with_context(failed)?;
         summary.records += 1;
     }
-    let missing = state.restricted.iter().filter(|name| !held.contains(&format!("x/{name}")));
+    // Only `quelea serve install` can make this one.
+    let service =
+        format!("{}/{}", records::backup::NAMESPACE, crate::flock::operator::SERVICE_SECRET);
+    let missing = state
+        .restricted
+        .iter()
+        .filter(|name| !held.contains(&format!("x/{name}")) && **name != service);
     summary.missing_secrets = missing.cloned().collect();
     if !summary.missing_secrets.is_empty() {
         context.note(format!(
@@ -413,6 +419,8 @@ async fn pending_apps(
         match values::requirements(context, &spec).await {
             Ok(conditions) => app.require.extend(conditions),
             Err(error) if error.downcast_ref::<client::Error>().is_some() => return Err(error),
+            // The service's own note names its command.
+            Err(_) if app.stopped && app.namespace == records::backup::NAMESPACE => {}
             Err(error) => summary.stop(
                 &name,
                 &format!(

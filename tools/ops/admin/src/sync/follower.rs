@@ -203,7 +203,9 @@ impl Follower {
 
     /// A message with paths as they are in the repository, and without passwords.
     fn presentable(&self, text: &str) -> String {
-        let mut text = redact::passwords(text.trim_end());
+        // Keys without the right to logs read the status too.
+        let text = text.split("\nLast log lines").next().unwrap_or_default();
+        let mut text = redact::passwords(client::quotes::remove(text).trim_end());
         if let Some(commit) = &self.commit {
             let root = commit.root.display().to_string();
             text = text.replace(&format!("{root}/"), "").replace(&root, ".");

@@ -110,7 +110,7 @@ pub fn fate(newest: &Submission, status: Option<&App>) -> Fate {
         |it| Fate {
             serves: serves(it, newest),
             ended: replaced(newest, it),
-            fault: shortened(it.fault.clone()),
+            fault: shortened(client::quotes::remove(&it.fault)),
         },
     )
 }

@@ -90,6 +90,7 @@ impl Trial {
                 crashed = Some(pod);
             }
         }
+        self.seen.retain(|claim, _| pods.iter().any(|pod| pod.claim == *claim && !pod.over));
         if let Some(pod) = crashed.filter(|_| !self.watch.is_zero()) {
             return Watch::CrashLoop(pod);
         }

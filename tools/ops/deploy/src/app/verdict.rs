@@ -13,6 +13,9 @@ use super::trial::Watch;
 /// A pod that is down after this many restarts keeps crashing.
 const RESTARTS_MAX: u32 = 3;
 
+/// A former version that has started again is watched for at most this time.
+const RETURN_WATCH_MS: u64 = 3_000;
+
 /// `succeeded`: everything is as requested, which may be stopped. `undone`: the change has failed,
 /// and the former versions run. `paused`: it has failed, and waits for you. `superseded`: another
 /// change has replaced it before it had a result.
@@ -104,14 +107,22 @@ pub fn judge(
     if let Some(pod) = pods.iter().find(is_lost).filter(|_| !app.undone) {
         return AppVerdict::of_pod(pod, "has failed", true);
     }
-    if app.undone && !is_ready {
-        return match crashing.filter(|pod| pod.generation != app.generation) {
-            Some(pod) => AppVerdict::of_pod(pod, "keeps crashing in the former version too", false),
-            None => AppVerdict::open(State::Progressing, format!("rolling back: {}", app.fault)),
+    if app.undone {
+        // Pods that have started again must stay up, like those of any version.
+        let has_served =
+            live().all(|pod| pod.restarts == 0 && pod.started_ms < member.record.at_ms);
+        let watch_ms = member.spec.as_ref().map_or(0, |it| it.update.watch_ms.min(RETURN_WATCH_MS));
+        trial.watch = Duration::from_millis(if has_served { 0 } else { watch_ms });
+        let former = |pod: &&Pod| pod.generation != app.generation;
+        let what = "keeps crashing in the former version too";
+        return match (trial.observe(now, is_ready, pods), crashing.filter(former)) {
+            (Watch::Passed, _) => AppVerdict::settled(State::Undone, &app.fault),
+            (Watch::CrashLoop(pod), _) if former(&pod) => AppVerdict::of_pod(pod, what, true),
+            (_, Some(pod)) => AppVerdict::of_pod(pod, what, false),
+            _ => AppVerdict::open(State::Progressing, format!("rolling back: {}", app.fault)),
         };
     }
     match app.phase {
-        _ if app.undone => return AppVerdict::settled(State::Undone, &app.fault),
         _ if !app.fault.is_empty() => return AppVerdict::settled(State::Paused, &app.fault),
         AppPhase::Paused => return AppVerdict::settled(State::Paused, "its rollout is paused"),
         AppPhase::Completed => return done,

@@ -306,9 +306,10 @@ impl Wait<'_> {
             return Ok(Some(Outcome { reason, exit_code, ..outcome }));
         }
         // The watch period ends at the timeout at the latest.
-        let is_late = all_ready && !status.on_trial && self.has_waited(self.timeout);
+        let is_late =
+            all_ready && !status.on_trial && !status.undone && self.has_waited(self.timeout);
         if verdict.state != State::Succeeded && !is_late {
-            if all_ready && !self.reported_watch {
+            if all_ready && !status.undone && !self.reported_watch {
                 self.reported_watch = true;
                 let watch = match status.on_trial {
                     true => "for the `watch` period before the update is complete".to_owned(),

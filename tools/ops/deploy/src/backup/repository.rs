@@ -305,7 +305,14 @@ async fn deploy_app(
     let deployed = spec.and_then(|spec| Some(spec.containers.first()?.image.clone()));
     let document = document(image.or(deployed.as_deref()).unwrap_or(IMAGE));
     let is_current = |before: &&Submission| before.document == document && !before.stopped;
-    if image.is_none() && before.filter(is_current).is_some() {
+    // The flock may have got a node of another architecture since.
+    let mut is_complete = true;
+    for architecture in ops_objects::image::resolve::architectures(context, &[]).await {
+        let machine = imagefs::oci::Platform::newest(&architecture);
+        let images = before.map(Submission::image_records).transpose()?.unwrap_or_default();
+        is_complete &= images.values().all(|image| image.for_machine(&machine).is_some());
+    }
+    if image.is_none() && is_complete && before.filter(is_current).is_some() {
         return Ok(false);
     }
     let spec = specs::parse(&document, "--image", context.reporter())?;

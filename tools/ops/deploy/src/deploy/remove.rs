@@ -186,6 +186,12 @@ impl Selection {
                 Some(Key::Config(namespace, _)) => drop(namespaces.insert(namespace)),
                 _ => {}
             }
+            // A release deletes secrets by itself.
+            if last.key.starts_with("x/")
+                && context.record(&last.key).await?.is_some_and(|it| it.is_tombstone())
+            {
+                continue;
+            }
             let tombstone = context.operator()?.record(&last.key, Some(last), None);
             context.submit(&tombstone).await.with_context(|| {
                 format!("{} was not deleted; run `quelea rm` again to continue", last.key)

@@ -87,6 +87,7 @@ impl SourceSet {
         }
         set.apply(args, draft).iter().for_each(|warning| context.reporter().warn(warning));
         set.note_strays(context, args, draft);
+        set.note_left_routes(context, args);
         Ok(set)
     }
 
@@ -115,6 +116,32 @@ impl SourceSet {
         if !names.is_empty() && !self.is_removal {
             context.note(format!(
                 "not in these files, and left running: {names}; `quelea rm APP` deletes one"
+            ));
+        }
+    }
+
+    /// Names the routes that stay, although the workloads of their file now come from another.
+    fn note_left_routes(&self, context: &Context, args: &Input) {
+        let is_replaced = |route: &Entry| {
+            let same_file = self
+                .before
+                .iter()
+                .filter(|(_, it)| (&it.file, it.directory) == (&route.file, route.directory));
+            let mut apps = same_file.filter(|(_, it)| it.app.is_some()).peekable();
+            apps.peek().is_some() && apps.all(|(key, _)| self.given.contains_key(key))
+        };
+        let others =
+            self.after.iter().filter(|(key, _)| !self.given.contains_key(*key) && !self.is_removal);
+        let routes = others
+            .map(|(_, it)| it)
+            .filter(|it| it.kind.contains("Ingress") || it.kind.ends_with("Route"));
+        for route in
+            routes.filter(|it| is_replaced(it) || args.remove_orphans && !self.given.is_empty())
+        {
+            context.reporter().warn(&format!(
+                "{route} of {} is not in these files, and is still served; `quelea rm` of a file \
+                 with that object removes it",
+                route.file
             ));
         }
     }

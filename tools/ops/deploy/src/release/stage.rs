@@ -122,6 +122,15 @@ impl Release {
             }
         }
 
+        for key in stored.values().filter(|it| !it.is_tombstone()).map(|it| &*it.key) {
+            let is_unused = |own: &String| {
+                key.strip_prefix(own).is_some_and(|it| it.is_empty() || it.starts_with('/'))
+            };
+            if self.unused_secrets.iter().any(is_unused) {
+                let deletion = Value::new(Stage::Confirm, key.to_owned(), Vec::new());
+                values.push(Value { body: None, is_history: true, ..deletion });
+            }
+        }
         let operator = context.operator()?;
         let base = &|key: &str| stored.get(key).map_or(0, |record| record.hash);
         let sign = &|key: &str, rev, body: Option<Vec<u8>>| {
@@ -187,7 +196,12 @@ impl Release {
         let values = self.values.iter().filter(|it| it.is_staged()).map(specs::ValueChange::key);
         let kept = kept.iter().filter(|key| !key.starts_with("s/")).cloned();
         let mut stored = BTreeMap::new();
-        for prefix in own.map(|key| key.to_string()).chain(values).chain(kept) {
+        for prefix in own
+            .map(|key| key.to_string())
+            .chain(values)
+            .chain(kept)
+            .chain(self.unused_secrets.clone())
+        {
             stored.extend(
                 context.records(&prefix).await?.into_iter().map(|it| (it.key.to_string(), it)),
             );

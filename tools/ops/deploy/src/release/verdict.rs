@@ -216,9 +216,12 @@ impl Facts<'_> {
             State::Undone => member.record.rev != Stage::Undo.rev(id),
             state => state == State::Succeeded,
         };
-        let fault = own().map(|(_, app)| app).find(|app| app.state == State::Undone);
-        let fault = fault.map(|app| app.cause.clone()).or_else(|| self.fault());
-        let cause = Some(reason).filter(|it| !it.is_empty()).or(fault);
+        let fault = own().find_map(|(Member { submission, .. }, app)| match app.state {
+            State::Undone => Some(app.cause.clone()),
+            _ if submission.fault.is_empty() => None,
+            _ => Some(format!("{}: {}", submission.app, submission.fault)),
+        });
+        let cause = fault.or_else(|| self.fault()).or(Some(reason).filter(|it| !it.is_empty()));
         let cause = cause.unwrap_or_else(|| "an app has failed".into());
         if let Some(volume) = self.entry.and_then(|entry| entry.edited_volumes.first()) {
             return settled(State::Failed, format!("{cause}, and volume {volume} has its files"));

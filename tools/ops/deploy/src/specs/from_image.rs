@@ -1,5 +1,6 @@
 //! `quelea run IMAGE`: generates a spec from an image and command-line options.
 
+use ops_context::context::Context;
 use std::io::Read as _;
 use std::path::Path;
 
@@ -276,6 +277,35 @@ fn write(image: &str, args: &[String], options: &ImageOptions) -> Result<String>
         spec.insert("publish".into(), entries.into());
     }
     Ok(toml::to_string(&spec)?)
+}
+
+/// Chooses between an image and a directory of manifests with the same bare name. It is the image
+/// if the command has an image's options, or if the flock has that image and none of the
+/// manifests' apps.
+pub async fn prefer_image(context: &Context, mut args: Input) -> Result<Input> {
+    let is_bare = args.more.is_empty() && super::is_manifests_alone(&args.what);
+    let Some(image) = as_image(&args.what).filter(|_| is_bare) else { return Ok(args) };
+    if reject_image_options(&args).is_ok() {
+        let route =
+            format!("{}?reference={}", client::routes::resolve_image(), client::escape(&image));
+        if context.endpoint.get::<client::types::Image>(&route).await.is_err() {
+            return Ok(args);
+        }
+        let draft =
+            super::change(&args.all(), &args.compose.lenient(), &ops_context::report::Silent);
+        for spec in draft.iter().flat_map(super::Change::specs) {
+            if crate::app::deployment::newest(context, &spec.namespace, &spec.app).await?.is_some()
+            {
+                return Ok(args);
+            }
+        }
+    }
+    context.note(format!(
+        "running the image {image}; for the directory of that name, write ./{}",
+        args.what
+    ));
+    args.what = image;
+    Ok(args)
 }
 
 #[cfg(test)]

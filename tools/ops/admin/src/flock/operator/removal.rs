@@ -3,6 +3,9 @@
 use anyhow::{Result, ensure};
 use bundle::Bundle;
 use gossip::Record;
+use ops_objects::values;
+use records::Internal;
+use records::backup::NAMESPACE;
 use records::{Grants, Key, KeyRecord};
 use serde::Serialize;
 
@@ -11,6 +14,9 @@ use super::{admins, body, certify, lookup, unknown};
 use ops_context::context::Context;
 use ops_objects::values::Readable;
 use ops_objects::values::operators::readable_with;
+
+/// The secret of the system's namespace with the keys of an installed `quelea serve`.
+pub const SERVICE_SECRET: &str = "serve.setup";
 
 /// Why a key goes. Either way it opens and signs nothing from then on, and its apps keep running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +41,12 @@ pub struct Departure {
     pub revoked_operators: Vec<String>,
     /// The nodes that a revoked administrator had invited. They stay.
     pub invited_nodes: Vec<String>,
+    /// The projects whose `sync` has a key that this one could read.
+    pub sync_keys: Vec<String>,
+    /// The roles of an installed `quelea serve`, whose keys this one could read.
+    pub service_roles: Vec<String>,
+    /// The tokens that this key has issued. They no longer work.
+    pub ended_tokens: Vec<String>,
 }
 
 /// Removes an operator. Revoking a name that has no key revokes its retired ones.
@@ -60,6 +72,7 @@ pub async fn remove(context: &Context, name: &str, removal: Removal) -> Result<D
         "you cannot remove yourself ({name}): use another operator whose bundle has ca.key"
     );
     departure.readable = readable_with(context, &Grants::of(&key)).await?;
+    list_services(context, &mut departure).await?;
     departure.signed_anew = take_over(context, name, |_, _| true).await?;
     let kept = key.retired_name(name);
     if retired {
@@ -80,6 +93,38 @@ pub async fn remove(context: &Context, name: &str, removal: Removal) -> Result<D
         Removal::Revoke => revoke_admin(context, &bundle, &mut departure).await?,
     }
     Ok(departure)
+}
+
+/// Finds the keys among the readable secrets, which `secret set` cannot replace, and the tokens.
+async fn list_services(context: &Context, departure: &mut Departure) -> Result<()> {
+    for secret in &departure.readable.secrets {
+        let Some(name) = secret.strip_prefix(NAMESPACE).and_then(|it| it.strip_prefix('/')) else {
+            continue;
+        };
+        let project = name.strip_prefix("sync-").and_then(|it| it.strip_suffix(".operator.key"));
+        // `sync rm` removes that key itself.
+        departure.sync_keys.extend(
+            project
+                .filter(|_| !name.starts_with(&format!("{}.", departure.name)))
+                .map(str::to_owned),
+        );
+        if name == SERVICE_SECRET {
+            let packed =
+                values::get(context, values::Kind::Secret, secret).await.unwrap_or_default();
+            let packed: serde_json::Value = serde_json::from_slice(&packed).unwrap_or_default();
+            let roles =
+                packed["roles"].as_object().into_iter().flatten().map(|(role, _)| role.clone());
+            departure.service_roles.extend(roles);
+        }
+    }
+    for record in context.records("c/").await?.iter().filter(|it| !it.is_tombstone()) {
+        let Some(Key::Config(_, config)) = Key::parse(&record.key) else { continue };
+        let token = config
+            .strip_prefix(Internal::Token.name())
+            .filter(|_| *record.writer == departure.name);
+        departure.ended_tokens.extend(token.map(str::to_owned));
+    }
+    Ok(())
 }
 
 fn extend(list: &mut Vec<String>, more: Vec<String>) {
