@@ -37,9 +37,13 @@ fn versions() -> Vec<String> {
 /// Stays up, unless a version is broken, its database is late, or its volume is poisoned.
 fn stay() -> io::Result<ExitCode> {
     let (version, mark) = (env::var("VERSION").unwrap_or_default(), "/data/poison");
+    let number = |text: &str| text.parse::<u32>().unwrap_or(0);
     match env::var("DATA").as_deref() {
-        Ok("poison") => fs::write(mark, "")?,
-        Ok(heals) if heals == version => drop(fs::remove_file(mark)),
+        Ok("poison") => fs::write(mark, &version)?,
+        // Only a later version can read that data.
+        _ if fs::read_to_string(mark).is_ok_and(|it| number(&it) < number(&version)) => {
+            fs::remove_file(mark)?
+        }
         _ => {}
     }
     let not_before_s = env::var("NOT_BEFORE").ok().and_then(|text| text.parse().ok()).unwrap_or(0);

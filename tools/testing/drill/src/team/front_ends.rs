@@ -129,7 +129,7 @@ impl Team {
         if fault == Fault::Late {
             self.not_before_s = UNIX_EPOCH.elapsed()?.as_secs() + LATE_S;
         }
-        let data = if fault == Fault::Poison { "poison" } else { versions.of(Part::Web) };
+        let data = if fault == Fault::Poison { "poison" } else { "" };
         let compose = files::compose(versions, data, self.not_before_s);
         for (path, text) in &compose {
             self.flock.write(&format!("repository/{path}"), text)?;
