@@ -188,24 +188,25 @@ fn person(headers: &HeaderMap) -> String {
     text[..text.floor_char_boundary(client::PERSON_BYTES_MAX)].to_owned()
 }
 
-pub(super) fn address_of(caller: &Caller) -> String {
+/// The audit log's `from`. It names a caller who is not the signer.
+pub(super) fn address_of(caller: &Caller, signer: &str) -> String {
     match caller {
-        Caller::Root => "unix socket".to_owned(),
-        Caller::Operator(peer) | Caller::Node(peer) => peer.from.to_string(),
+        Caller::Root => "unix socket (root)".to_owned(),
+        Caller::Operator(peer) | Caller::Node(peer) if peer.name == signer => peer.from.to_string(),
+        Caller::Operator(peer) | Caller::Node(peer) => format!("{} ({})", peer.from, peer.name),
     }
 }
 
 fn audit_entry(action: AuditAction, (caller, person): (&Caller, String), node: &str) -> Change {
-    let name = match caller {
-        Caller::Root => "root",
-        Caller::Operator(peer) | Caller::Node(peer) => peer.name.as_str(),
+    let (name, from) = match caller {
+        Caller::Root => ("root", "unix socket".to_owned()),
+        Caller::Operator(peer) | Caller::Node(peer) => (peer.name.as_str(), peer.from.to_string()),
     };
-    let from = address_of(caller);
     let (from, person) = match &action.signer {
         Some(signer) if signer != name => {
             // A caller that passes on another operator's record cannot speak for that one.
             let is_heard = *caller == Caller::Root || signer == records::AUTHORITY;
-            (format!("{from} ({name})"), if is_heard { person } else { String::new() })
+            (address_of(caller, signer), if is_heard { person } else { String::new() })
         }
         _ => (from, person),
     };

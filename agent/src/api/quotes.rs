@@ -24,8 +24,6 @@ pub(super) fn hide(route: Route, mut response: Response) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     #[test]
     fn the_output_of_probes_and_dump_commands_is_removed() {
         let output = r#"a: "b" \n sesame\"#;

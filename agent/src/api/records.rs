@@ -82,10 +82,8 @@ pub(super) async fn submit(
     if !is_restored {
         check_signer_expiry(&shared.trust, &record)?;
     }
-    let (action, taken) = shared
-        .core
-        .command(Submit { record, is_restored, from: super::access::address_of(&caller) })
-        .await?;
+    let from = super::access::address_of(&caller, &record.writer);
+    let (action, taken) = shared.core.command(Submit { record, is_restored, from }).await?;
     let (accepted, durable) = taken?;
     match tokio::time::timeout(DURABLE_TIMEOUT, durable).await {
         Ok(Ok(())) => {
@@ -132,7 +130,10 @@ pub(super) async fn list(
         // With a release's script, a key that may only read could publish its records.
         let is_script =
             |key: &str| releases::commit::parse(key).is_some() && chunks::parse(key).is_some();
-        let found = cluster.gossip().versions(&prefix).filter(|record| !is_script(&record.key));
+        let found = cluster
+            .gossip()
+            .versions(&prefix)
+            .filter(|record| !is_script(&record.key) && !is_closed(&grants, &record.key));
         let (mut found, hidden): (Vec<_>, Vec<_>) =
             found.filter(|record| *record.key > *after).partition(shown);
         let (all, mut bytes) = (found.len(), 0);
@@ -149,6 +150,13 @@ pub(super) async fn list(
     let (found, cut, partial) = shared.core.read(read).await?;
     let records = found.iter().map(|r| identity::hex::encode(&r.encode())).collect();
     Ok(Json(Records { records, cut, partial }))
+}
+
+fn is_closed(grants: &Grants, key: &str) -> bool {
+    let Some((namespace, name)) = key.strip_prefix("c/").and_then(|it| it.split_once('/')) else {
+        return false;
+    };
+    name.starts_with(records::Internal::EDITS) && !grants.allow(Verb::Deploy, Some(namespace))
 }
 
 /// Whether these grants show a record. The logins of the namespace `default` are for all.

@@ -36,6 +36,22 @@ fn edits_of_copied_files_are_undone_and_rolled_back_without_whole_copies() {
     flock.line("rollback shop/ --revision 2");
     assert_eq!(files().trim(), "sleep 1002 and more");
     assert!(!flock.line("volume ls").contains("superseded"));
+    let reader = flock.path("reader");
+    flock.line(&format!("flock operator add reader --read-only --out {reader}"));
+    let patch = {
+        let audit = flock.line("flock audit");
+        let name = audit.split_whitespace().find_map(|it| it.split_once("quelea-revision-edit-2-"));
+        format!("shop/quelea-revision-edit-2-{}", name.unwrap().1)
+    };
+    let can_read = |key: &[&str]| {
+        flock
+            .command(&[key, &["config", "get", &patch]].concat())
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    assert!(can_read(&[]) && !can_read(&["--flock", &reader]));
 
     flock.ok(&["exec", "shop/web.0", "--", "sh", "-c", "echo ' and data' >/app/written"]);
     assert_eq!(edit("sleep 1003").code, 0);
@@ -77,6 +93,9 @@ fn a_rollback_undoes_a_single_spec_and_a_stored_setting() {
     flock.line("rollback shop/");
     flock.ok(&["run", &web(2)]);
     assert_eq!(runs().trim(), "live");
+    flock.ok(&["run", &report(3)]);
+    flock.line("rollback shop/report");
+    assert!(flock.line("app spec shop/report").contains("0 1 * * *"));
 }
 
 #[test]
@@ -99,7 +118,15 @@ fn more_services_than_a_node_admits_connections_are_watched() {
     let flock = flock("many");
     let services =
         String::from_iter((0..150).map(|it| format!("  s{it}: {{image: tools, scale: 0}}\n")));
-    flock.ok(&["run", &flock.file("compose.yaml", &format!("name: shop\nservices:\n{services}"))]);
+    for command in ["", ", command: id"] {
+        let last = format!("  last: {{image: tools, scale: 0{command}}}");
+        flock.ok(&[
+            "run",
+            &flock.file("compose.yaml", &format!("name: shop\nservices:\n{services}{last}\n")),
+        ]);
+    }
+    assert_eq!(last_revision(&flock)["ended"], "served");
+    flock.line("rollback shop/");
 }
 
 #[test]
@@ -119,4 +146,46 @@ fn the_stored_files_of_a_project_have_no_secret() {
     assert_eq!(stored["env"], serde_json::json!({ "GREETING": "hello-there" }));
     assert_eq!(stored["missing"], serde_json::json!(["$KEY", "password"]));
     flock.refuses("config rm shop/quelea-revision-1", "history of projects");
+}
+
+#[test]
+fn a_stop_ends_when_another_command_starts_the_app() {
+    let flock = flock("stop");
+    let container = "name = 'c'\nimage = 'tools'\ncommand = ['sh', '-c', 'trap \"\" TERM; sleep 999']\nstop.grace = '20s'";
+    flock.ok(&[
+        "run",
+        &flock.file(
+            "slow.toml",
+            &format!("app = 'slow'\nupdate.watch = '100ms'\n[[container]]\n{container}"),
+        ),
+    ]);
+    std::thread::scope(|scope| {
+        let stop = scope.spawn(|| flock.say(&["stop", "slow"]));
+        crate::support::eventually("it stops", || {
+            flock.json(&["app", "spec", "slow"])["stopped"] == true
+        });
+        flock.line("start slow -d");
+        let stop = stop.join().unwrap();
+        assert!(stop.code == 1 && stop.err.contains("has started default/slow again"), "{stop:?}");
+    });
+}
+
+#[test]
+fn sync_sees_that_copied_files_are_rolled_back() {
+    let flock = flock("drift");
+    std::fs::create_dir_all(flock.path("git/src")).unwrap();
+    let service = format!("{{{APP}, command: [sh, /app/main.sh], volumes: ['./src:/app']}}");
+    flock.file("git/compose.yaml", &format!("name: shop\nservices:\n  web: {service}\n"));
+    let sync = || flock.say(&["sync", &flock.path("git"), "--once"]);
+    for text in ["sleep 1001", "sleep 1002"] {
+        flock.file("git/src/main.sh", text);
+        let commit =
+            "git init -q && git add -A && git -c user.name=a -c user.email=a@a commit -qm edit";
+        let mut git = std::process::Command::new("sh");
+        testkit::output(git.args(["-c", commit]).current_dir(flock.path("git"))).unwrap();
+        assert_eq!(sync().code, 0);
+    }
+    flock.line("rollback shop/");
+    let drifted = sync();
+    assert!(drifted.code == 1 && drifted.err.contains("has other files"), "{drifted:?}");
 }

@@ -69,6 +69,8 @@ pub struct Plan {
     /// The secrets that routes name in `basic_auth`, by `NAMESPACE/NAME`.
     pub users: BTreeMap<String, Result<Secret, MissingSecret>>,
     pub acme: Arc<acme::View>,
+    /// The addresses from which pods arrive, in order; empty if no route has a list of clients.
+    pub nodes: Vec<std::net::IpAddr>,
     /// The key of the ACME external account.
     pub eab: Option<Result<Secret, MissingSecret>>,
     /// The key of the account that it has registered, if the gossip key has changed since.
@@ -248,7 +250,7 @@ impl Worker {
         state.user_errors = self.users.fill(&mut setup.routes, &plan.users, &self.certificates);
         setup.proxies = plan.acme.settings.all_proxies();
         setup.trusted_proxies.clone_from(&plan.acme.settings.trusted_proxies);
-        setup.nodes = plan.acme.addresses.iter().copied().collect();
+        setup.nodes = plan.nodes;
         setup.client_timeout_ms = plan.acme.settings.client_timeout_ms;
         if let Some(traffic) = &self.traffic {
             state.slots = traffic.assign(&mut setup.routes);

@@ -130,6 +130,14 @@ impl Ingress {
             }
         }
         add_missing_guards(&mut plan.routes, cluster);
+        if plan.routes.iter().any(|it| it.from.is_some() || it.options.guards.from.is_some()) {
+            let own = cluster.nodes.values().flat_map(|node| {
+                let v4 = node.addresses.iter().map(|ip| IpAddr::from(*ip));
+                v4.chain(node.addresses6.iter().map(|ip| IpAddr::from(*ip)))
+            });
+            let all = compact::BTreeSet::from_iter(own.chain(settings.addresses.iter().copied()));
+            plan.nodes = all.into_iter().collect();
+        }
         plan.debug = cluster.config.log_level == setup::config::LogLevel::Debug;
         if !acme_hosts.is_empty()
             && let Some((namespace, name)) = settings.eab_secret.split_once('/')

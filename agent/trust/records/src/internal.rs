@@ -33,6 +33,10 @@ pub enum Internal {
 }
 
 impl Internal {
+    /// Begins the names of the revisions' configs that hold former files of a volume. Nodes show
+    /// them only to keys that may deploy there, and so could read the volume.
+    pub const EDITS: &str = "quelea-revision-edit-";
+
     /// Releases and leases come first, because their names begin like those of revisions.
     const ALL: [Self; 11] = [
         Self::Release,

@@ -181,7 +181,8 @@ fn member(
     chosen: &str,
 ) -> Result<Member, Problem> {
     let is = |value: bool| {
-        claims["email_verified"] == value || claims["email_verified"] == value.to_string()
+        claims["email_verified"] == value
+            || claims["email_verified"] == if value { "true" } else { "false" }
     };
     let email = claims["email"].as_str().filter(|_| !is(false));
     let names = [email, claims["preferred_username"].as_str(), claims["sub"].as_str()];

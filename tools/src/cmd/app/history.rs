@@ -40,6 +40,8 @@ fn changes(revision: &Revision) -> String {
     let secrets = revision.secrets.iter().map(|name| format!("secret {}", split_namespace(name).1));
     let parts = [revision.message.clone(), per_app(revision, |version| &version.description)];
     let parts = parts.into_iter().filter(|part| !part.is_empty()).chain(deleted).chain(secrets);
+    let files = |name: &String| format!("files of volume {}", split_namespace(name).1);
+    let parts = parts.chain(revision.edited_volumes.iter().map(files));
     Vec::from_iter(parts).join("; ")
 }
 

@@ -39,6 +39,12 @@ pub(super) async fn find(context: &Context, preview: &Preview) -> Result<Drift> 
             add(&format!("has another value of {}", view.values.join(", ")));
         }
     }
+    let copies = preview
+        .volumes
+        .changes
+        .iter()
+        .filter(|it| it.action == ops_deploy::deploy::volumes::Action::Copy);
+    differences.extend(copies.map(|it| format!("volume {} has other files", it.name)));
     let mut is_settled = false;
     if let Some(view) = preview.apps.first().filter(|_| differences.is_empty()) {
         let generations = preview.apps.iter().map(|view| (view.app.clone(), 0)).collect();

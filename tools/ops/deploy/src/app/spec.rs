@@ -67,11 +67,10 @@ pub async fn spec(
                 let (failed, running) =
                     (newest.generation, super::deployment::rolled_back(&newest)?);
                 context.note(format!(
-                    "generation {failed} has failed and is rolled back, so this is the spec that \
-                     runs; --generation {failed} prints the other"
+                    "this is generation {failed}, which has failed and is rolled back; --generation {} \
+                     prints the spec that runs",
+                    planner::original(&running)
                 ));
-                let generation = planner::original(&running);
-                return Ok(SpecView { generation, ..SpecView::new(running, &record.writer) });
             }
             SpecView::new(newest, &record.writer)
         }

@@ -89,6 +89,13 @@ pub struct Member {
 }
 
 impl Member {
+    /// Whether it runs pods that can show that its version works.
+    #[must_use]
+    pub fn has_replicas(&self) -> bool {
+        let is_empty = |it: &sched::Spec| it.kind == sched::spec::Kind::Service && it.replicas == 0;
+        self.has_pods() && !self.spec.as_ref().is_some_and(is_empty)
+    }
+
     /// `None` unless the record is that of an app.
     pub fn of(record: Record) -> Option<Self> {
         let body = record

@@ -23,9 +23,23 @@ pub async fn stop(context: &Context, app: &str, timeout: Option<Duration>) -> Re
     let (namespace, app) = split_namespace(app);
     let ours = stop_app(context, namespace, app).await?;
     let Some(timeout) = timeout else { return Ok(Outcome::of(&ours, End::Submitted)) };
-    gone(context, namespace, Some(app), timeout.as_secs()).await?;
+    tokio::select! {
+        ended = gone(context, namespace, Some(app), timeout.as_secs()) => ended?,
+        by = starter(context, &ours) => anyhow::bail!("{by} has started {namespace}/{app} again meanwhile"),
+    }
     context.note(format!("{namespace}/{app} is stopped"));
     Ok(Outcome::of(&ours, End::Stopped))
+}
+
+/// Completes with the operator who starts the app after this record has stopped it.
+async fn starter(context: &Context, ours: &Record) -> String {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let now = context.record(&ours.key).await.ok().flatten().and_then(super::stack::Member::of);
+        if let Some(now) = now.filter(|it| it.record.rev > ours.rev && !it.submission.stopped) {
+            return now.record.writer.to_string();
+        }
+    }
 }
 
 /// Marks an app as stopped and returns its record.

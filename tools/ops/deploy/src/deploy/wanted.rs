@@ -85,7 +85,7 @@ pub(super) async fn propose(
     }
     wanted.secrets.extend(unused.secrets(SecretChange::Prune));
     let mut release = Release { values, ..Release::new(state, wanted) };
-    let doomed = unused.secrets(SecretChange::Prune).into_iter().map(|secret| secret.name);
+    let doomed = unused.secrets(SecretChange::Prune).map(|secret| secret.name);
     let doomed = doomed.filter(|name| !release.plan.kept_secrets.contains(name));
     release.unused_secrets = doomed.map(|name| format!("x/{name}")).collect();
     release.on_failure = on_failure(&release, change, &volumes);

@@ -34,7 +34,7 @@ pub struct Revision {
     pub restores: Option<u64>,
     /// By `NAMESPACE/APP`, the version that it made.
     pub apps: BTreeMap<String, Version>,
-    /// The same, without the apps that are only addresses.
+    /// The same, without the apps that have no replicas.
     #[serde(skip)]
     pub(super) versions: BTreeMap<String, Version>,
     /// From `--message`.
@@ -43,6 +43,8 @@ pub struct Revision {
     pub deleted: BTreeSet<String>,
     /// The secrets that it replaced.
     pub secrets: BTreeSet<String>,
+    /// The volumes in which it replaced copied files.
+    pub edited_volumes: BTreeSet<String>,
 }
 
 impl Revision {
@@ -56,6 +58,7 @@ impl Revision {
             restores,
             deleted,
             changed_secrets,
+            edited_volumes,
             ..
         } = entry.clone();
         let secrets = changed_secrets;
@@ -68,6 +71,7 @@ impl Revision {
             message,
             deleted,
             secrets,
+            edited_volumes,
             ..Self::default()
         }
     }
@@ -158,8 +162,8 @@ impl Project {
                 if goes_on || first.generation == version.generation {
                     first.ended = ended;
                 }
-                if !member.has_pods() {
-                    addresses.insert(name);
+                if first.generation == version.generation && !member.has_replicas() {
+                    addresses.insert((version.revision, name));
                 }
             }
         }
@@ -168,7 +172,7 @@ impl Project {
         for (number, revision) in &mut revisions {
             let apps = if *number == newest { now.apps_of(newest) } else { Vec::new() };
             let mut versions = revision.apps.clone();
-            versions.retain(|name, _| !addresses.contains(name));
+            versions.retain(|name, _| !addresses.contains(&(*number, name)));
             let facts = Facts { versions: Some(&versions), newest, ..now.facts(*number, &apps) };
             let Verdict { state, cause, next_step, ended, .. } =
                 judge(&facts, &mut Default::default());

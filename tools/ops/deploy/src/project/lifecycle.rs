@@ -178,6 +178,16 @@ pub async fn rollback(
 /// Returns the last healthy version before the current one. After a rollback this is older than the
 /// restored version, never the one that the operator has just left.
 async fn previous(context: &Context, now: &Submission) -> Result<Option<Submission>> {
+    // A cron app has no replicas that could have served, and so no fallback.
+    if now.spec().is_ok_and(|spec| spec.kind == sched::spec::Kind::Cron) {
+        let records =
+            crate::app::history::versions_of_all(context, &now.namespace, &now.app).await?;
+        let life = records.into_iter().rev().map_while(crate::app::stack::Member::of);
+        let mut earlier = life.map(|it| it.submission).filter(|it| it.generation < original(now));
+        let Some(found) = earlier.find(|it| !is_same_version(it, now)) else { return Ok(None) };
+        let loaded = load_generation(context, &now.namespace, &now.app, found.generation, false);
+        return Ok(Some(loaded.await?.1));
+    }
     let mut from = now.clone();
     loop {
         if from.origin != 0 {

@@ -112,7 +112,14 @@ impl Project {
         outcomes.extend(release.watch(context, submitted, options).await);
         let context = &context.after_failover();
         let stored = Revisions::read(context, self.namespaces()).await?;
-        stored.conclude(context, &entry, Progress::Submitted).await?;
+        let has_failed = outcomes.iter().any(|it| !it.is_success() && !it.is_unwatched());
+        stored
+            .conclude(
+                context,
+                &entry,
+                if has_failed { Progress::Failed } else { Progress::Submitted },
+            )
+            .await?;
         Ok(outcomes)
     }
 

@@ -1,6 +1,7 @@
 //! Completes the undoing of a release that has edited copied files. The flock brings the former
 //! specs back by itself, but only a client can restore files.
 
+use crate::release::edits;
 use anyhow::Result;
 use ops_context::context::Context;
 use releases::Phase;
@@ -12,7 +13,7 @@ use crate::deploy::together::{self, Rollouts};
 use crate::release::snapshot::Snapshot;
 use crate::specs::Input;
 
-/// As [`together::run`], which it follows with [`edits`] after a failure.
+/// As [`together::run`], which it follows with [`edits()`] after a failure.
 pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Result<Rollouts> {
     let mut rollouts = Box::pin(together::run(context, args, options)).await?;
     let failed = rollouts.outcomes.iter().find(|it| it.outcome == End::Failed);
@@ -23,7 +24,14 @@ pub async fn run(context: &Context, args: &Input, options: &WaitOptions) -> Resu
     match edits(&context.after_failover(), &project, revision, options).await {
         Ok(Some(back)) if back.iter().all(Outcome::is_success) => {
             let failed = rollouts.outcomes.iter_mut().filter(|it| it.outcome == End::Failed);
-            failed.for_each(|it| it.outcome = End::Undone);
+            for outcome in failed {
+                outcome.outcome = End::Undone;
+                outcome.reason.truncate(outcome.reason.find('\n').unwrap_or(outcome.reason.len()));
+            }
+            context.note(format!(
+                "revision {} has restored the former files, and is ready",
+                revision + 1
+            ));
         }
         Ok(_) => {}
         Err(error) => context.note(format!("{error:#}")),
@@ -44,6 +52,13 @@ pub async fn edits(
     let has_edits = facts.entry.is_some_and(|it| !it.edited_volumes.is_empty());
     if !is_undone || !has_edits || revision != now.newest {
         return Ok(None);
+    }
+    let later = Vec::from_iter(facts.entry);
+    for volume in later.iter().flat_map(|entry| &entry.edited_volumes) {
+        if matches!(edits::plan(context, volume, &later).await?, edits::Plan::HasData) {
+            context.reporter().warn(&edits::has_data(volume));
+            return Ok(None);
+        }
     }
     let Some(project) = Project::find(context, &format!("{project}/")).await? else {
         return Ok(None);

@@ -15,7 +15,7 @@ use sched::Owner;
 use serde::{Deserialize, Serialize};
 
 use super::objects::{pack, unpack};
-use super::revisions::{Entry, PREFIX, REVISIONS_MAX};
+use super::revisions::{Entry, REVISIONS_MAX};
 use crate::volumes::archive::patch::{Index, Patch};
 use crate::volumes::archive::{self, Input, LocalFiles};
 use crate::volumes::receipt::{self, Receipt};
@@ -44,7 +44,8 @@ pub enum NewFiles {
 }
 
 fn key(owner: &Owner, revision: u64) -> String {
-    let name = format!("{PREFIX}edit-{}-{:016x}", revision % REVISIONS_MAX, owner.hash());
+    let name =
+        format!("{}{}-{:016x}", records::Internal::EDITS, revision % REVISIONS_MAX, owner.hash());
     Key::Config(&owner.namespace, &name).to_string()
 }
 
@@ -95,6 +96,15 @@ impl NewFiles {
 
 /// What would turn the new files into the volume's present ones.
 async fn patch(context: &Context, volume: &OneVolume, new: &NewFiles) -> Result<Patch> {
+    // A node of release 0.5 would show it to keys that may only read.
+    let is_old = |version: &str| {
+        version
+            .strip_prefix("0.")
+            .and_then(|it| it.split('.').next()?.parse::<u32>().ok())
+            .is_some_and(|minor| minor < 6)
+    };
+    let nodes = crate::list::nodes(context).await?.nodes;
+    anyhow::ensure!(!nodes.iter().any(|node| is_old(&node.version)), "a node is outdated");
     let (index, (reader, mut writer)) = (new.index()?, io::pipe()?);
     let comparison = std::thread::spawn(move || {
         let mut reader = BufReader::new(reader);
@@ -238,6 +248,8 @@ impl Reversal {
 #[must_use]
 pub fn has_data(volume: &str) -> String {
     format!(
-        "volume {volume} keeps its files, because pods have written to it since they were copied"
+        "volume {volume} keeps its files, because pods have written to it since they were copied; to \
+         overwrite them, `quelea stop` its apps, run `quelea volume import {volume} DIRECTORY \
+         --replace`, and `quelea start` them"
     )
 }

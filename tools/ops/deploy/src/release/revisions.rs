@@ -225,7 +225,7 @@ impl Revisions {
         });
         let mut versions = BTreeMap::from_iter(made);
         versions.retain(|name, _| {
-            apps.iter().any(|it| it.member.name() == *name && it.member.has_pods())
+            apps.iter().any(|it| it.member.name() == *name && it.member.has_replicas())
         });
         let facts = now.facts(newest, &apps);
         let state = verdict::judge(&facts, &mut Default::default()).state;

@@ -23,6 +23,9 @@ use crate::specs;
 use ops_context::context::Context;
 use ops_objects::values;
 
+/// After an edit of its copied files, an app that crashes for this long has failed.
+const EDIT_CRASH_MS: u64 = 20_000;
+
 /// A signed release that no node has seen.
 pub(super) struct StagedRelease {
     /// The key of its commit.
@@ -148,7 +151,11 @@ impl Release {
             Signer { id, node: &node, person, key: &key, timeout_ms, values: &values, base, sign };
         let last_good = self.entry.as_ref().map_or(0, |entry| entry.last_good);
         let follows = earlier.iter().map(|report| report.id).collect();
-        Ok(StagedRelease { script: Script { follows, last_good, ..draft.sign(&signer)? }, key })
+        let mut script = Script { follows, last_good, ..draft.sign(&signer)? };
+        if self.entry.as_ref().is_some_and(|entry| !entry.edited_volumes.is_empty()) {
+            script.crash_timeout_ms = script.crash_timeout_ms.min(EDIT_CRASH_MS);
+        }
+        Ok(StagedRelease { script, key })
     }
 
     /// The deployed apps and the plan, with what only the flock can tell about their versions.

@@ -96,10 +96,22 @@ pub fn judge(facts: &Facts<'_>, trials: &mut Trials) -> Verdict {
     let ended = match state {
         State::Progressing if ended == "undone" => "undoing",
         State::Failed if ended == "undone" => "partial",
+        State::Failed
+            if ended == "served"
+                && facts.is_rollback()
+                && facts.entry.is_some_and(|it| it.progress == Progress::Waiting) =>
+        {
+            "failed"
+        }
+        State::Succeeded if ended == "failed" && facts.is_rollback() => "served",
         _ => ended,
     };
     let next_step = match state {
         State::Undone if !is_past => "run corrected files".into(),
+        // The last good revision is what has failed now.
+        State::Failed | State::Paused if !is_past && facts.has_gone_back() => {
+            "run corrected files".into()
+        }
         State::Failed | State::Paused if !is_past => {
             let last_good = facts.entry.map(|it| it.last_good);
             let last_good = last_good.or(facts.release.map(|it| it.last_good));
@@ -127,6 +139,8 @@ impl Facts<'_> {
     fn ended(&self) -> &str {
         let results = || self.versions().map(|(_, version)| version.ended.as_str());
         let bad = || results().filter(|ended| !SUCCESSES.contains(ended));
+        let has_recovered =
+            self.successor.is_some_and(|it| it.previous_state == Some(State::Succeeded));
         let worst = bad().find(|ended| FAILURES.contains(ended)).or(bad().last());
         let has_remains = results().any(|ended| ended != "undone")
             || self
@@ -139,8 +153,23 @@ impl Facts<'_> {
             _ if worst == Some("undone") && has_remains => "partial",
             // A deleted app has not recorded its result.
             Some(Progress::Failed) if results().any(|ended| ended == "deleted") => "failed",
+            // No node watches a version whose predecessor was down, so its history says `served`.
+            Some(Progress::Failed) if worst.is_none() && self.is_rollback() && !has_recovered => {
+                "failed"
+            }
             _ => worst.unwrap_or("served"),
         }
+    }
+
+    fn is_rollback(&self) -> bool {
+        self.entry.is_some_and(|entry| entry.restores.is_some())
+    }
+
+    fn has_gone_back(&self) -> bool {
+        let is_undone = self.release.is_some_and(|it| it.phase == Phase::Undone);
+        self.entry.is_some_and(|it| {
+            it.restores == Some(it.last_good) || is_undone && it.edited_volumes.is_empty()
+        })
     }
 
     fn fault(&self) -> Option<String> {
@@ -162,7 +191,8 @@ impl Facts<'_> {
                 );
             }
         };
-        settled(state, self.fault().unwrap_or_default())
+        let unknown = || if state == State::Succeeded { "" } else { "an app has failed" }.into();
+        settled(state, self.fault().unwrap_or_else(unknown))
     }
 
     fn present(&self, verdicts: &[AppVerdict]) -> AppVerdict {

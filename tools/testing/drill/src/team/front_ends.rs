@@ -243,6 +243,8 @@ impl Team {
         ensure!(api["state"] == model.state, "the API disagrees: {api}, not {}", model.state);
         let words: &[&str] = match model.state {
             "succeeded" => &["served"],
+            // A retired orphan that the release has deleted stays deleted.
+            "undone" if last["deleted"] != json!([]) => &["undone", "partial"],
             "undone" => &["undone"],
             _ => &["partial", "failed"],
         };

@@ -104,7 +104,8 @@ impl Collector<'_> {
     fn name(&self, path: &Path) -> String {
         let outside = || path.file_name().map(|name| Path::new("..").join(name));
         let name = path.strip_prefix(self.root).ok().map(Path::to_owned).or_else(outside);
-        name.unwrap_or_default().display().to_string()
+        name.filter(|it| !it.as_os_str().is_empty())
+            .map_or(".".into(), |it| it.display().to_string())
     }
 
     fn add(&mut self, path: &Path) {
@@ -145,7 +146,9 @@ impl Collector<'_> {
             let value = String::from_utf8_lossy(&it.bytes);
             // A text in YAML may be quoted or folded.
             is_source(&it.source)
-                || it.source == Source::Inline && paths.iter().any(|it| it == path)
+                || it.source == Source::Inline
+                    && self.stack.is_compose
+                    && paths.iter().any(|it| it == path)
                 || value.trim().len() > 3 && text.contains(value.trim())
         });
         let has_secret = objects.iter().any(|it| it.kind == "Secret" && it.file == path)

@@ -91,8 +91,7 @@ impl Index {
 
 impl Patch {
     /// # Errors
-    /// The difference is too large, or has a private file. Those who may read a project's configs
-    /// can read its patches.
+    /// The difference is too large, or has a private file. Every node stores a patch.
     pub fn between(older: impl Read, Index(mut newer): Index) -> io::Result<Self> {
         let (mut patch, mut bytes, mut private) = (BTreeMap::new(), 0, Vec::new());
         visit(older, |path, hash, entry| {
