@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use client::ErrorCode;
 use http_body_util::BodyExt as _;
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Frame};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
@@ -67,7 +67,7 @@ pub(crate) async fn next_chunk(
 
 /// A response body that is fed by a channel.
 pub(crate) fn streamed(receiver: mpsc::Receiver<io::Result<Bytes>>) -> Body {
-    Body::new(crate::moves::Pieces(receiver))
+    Body::new(ChannelBody(receiver))
 }
 
 /// Hands a request body to a reader on a thread that may block. The reader gets an error if the
@@ -118,5 +118,20 @@ impl Read for Pieces {
         let len = self.piece.len().min(to.len());
         to[..len].copy_from_slice(&self.piece.split_to(len));
         Ok(len)
+    }
+}
+
+/// A body that is fed by a channel.
+pub(crate) struct ChannelBody(pub(crate) mpsc::Receiver<std::io::Result<Bytes>>);
+
+impl hyper::body::Body for ChannelBody {
+    type Data = Bytes;
+    type Error = std::io::Error;
+
+    fn poll_frame(
+        mut self: std::pin::Pin<&mut Self>,
+        context: &mut std::task::Context<'_>,
+    ) -> std::task::Poll<Option<Result<Frame<Bytes>, std::io::Error>>> {
+        self.0.poll_recv(context).map(|piece| piece.map(|piece| piece.map(Frame::data)))
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use client::{Endpoint, escape, routes};
 use http_body_util::BodyExt as _;
 use hyper::Method;
-use hyper::body::{Bytes, Frame};
+use hyper::body::Bytes;
 use imagefs::Store;
 use rustls::ClientConfig;
 use sched::volume::VolumeRecord;
@@ -167,7 +167,8 @@ impl Mover {
         });
         let step = if still { routes::send_last_files } else { routes::send_files };
         let path = path(owner, step, epoch);
-        let sent = receiver.json::<()>(Method::PUT, &path, Pieces(pieces).boxed());
+        let sent =
+            receiver.json::<()>(Method::PUT, &path, crate::body::ChannelBody(pieces).boxed());
         let answer = tokio::select! {
             answer = sent => answer.map_err(TransferError::Target),
             () = self.until_dead(to, if still { DEAD_CHECKS_STOPPED } else { DEAD_CHECKS }) => Err(TransferError::TargetDead { node: to.to_owned() }),
@@ -229,21 +230,6 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> TransferError + use<> {
 
 fn stopping<E>(_: E) -> TransferError {
     TransferError::AgentStopping
-}
-
-/// A body that is fed by a channel.
-pub(crate) struct Pieces(pub(crate) mpsc::Receiver<std::io::Result<Bytes>>);
-
-impl hyper::body::Body for Pieces {
-    type Data = Bytes;
-    type Error = std::io::Error;
-
-    fn poll_frame(
-        mut self: std::pin::Pin<&mut Self>,
-        context: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<Option<Result<Frame<Bytes>, std::io::Error>>> {
-        self.0.poll_recv(context).map(|piece| piece.map(|piece| piece.map(Frame::data)))
-    }
 }
 
 #[cfg(test)]

@@ -5,13 +5,13 @@
 //! and the progress of a long operation to a callback.
 
 pub use ops_admin::{
-    boot, doctor, flock, ingress, invite, machine, monitor, node, remove, restore, sync,
+    backup, boot, doctor, flock, ingress, invite, machine, monitor, node, remove, restore, sync,
     system_app, up, upgrade,
 };
 pub use ops_context::{
     context, cosign, dev_flocks, failure, flocks, gather, input, lease, net, report, site, ssh,
 };
-pub use ops_deploy::{app, backup, deploy, list, namespace, project, release, specs, volumes};
+pub use ops_deploy::{app, deploy, list, namespace, project, release, specs, volumes};
 #[cfg(target_os = "linux")]
 pub use ops_dev as dev;
 pub use ops_objects::{image, pod, registry, registry_server, values};

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! This is the only wiring. The agent is a [`Shell`] around it on a real machine (`agent::node`),
-//! the simulator one on virtual time (`tools/testing/sim`). A shell owns the cores and does their IO; it
+//! the simulator one on virtual time. A shell owns the cores and does their IO; it
 //! decides nothing.
 
 pub mod addresses;

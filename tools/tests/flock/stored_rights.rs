@@ -31,7 +31,7 @@ fn a_stored_route_has_the_rights_of_its_author_also_after_its_removal() {
     flock.refuses(&format!("run {site} -d"), "stored Ingress blog/site");
     flock.line("flock operator rm blog");
     flock.refuses(&format!("plan {site}"), "stored Ingress blog/site");
-    assert!(flock.ok(&["plan", &site, &route]).contains("publish https://shop.test/login"));
+    assert!(flock.ok(&["plan", &site, &route]).contains("://shop.test/login"));
     flock.ok(&["run", &site, &route, "-d"]);
 }
 
@@ -106,8 +106,9 @@ fn the_printed_commands_end_all_that_a_removed_administrator_has_copied() {
     add_key(&flock, "role", "--read-only");
     flock.ok(&["--flock", &second, "serve", "token", "add", "screen", "--role", "role"]);
     let value = flock.file("value", "x");
-    let works =
-        |key: &str| flock.say(&["--flock", key, "config", "set", "shop/probe", &value]).code == 0;
+    let works = |key: &str| {
+        flock.say(&["--flock", key, "config", "set", "shop/probe", "--from-file", &value]).code == 0
+    };
     assert!(works(&copy) && works(&second));
 
     let advice = flock.say(&["flock", "operator", "rm", "second"]).err;

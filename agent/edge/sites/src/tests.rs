@@ -1,4 +1,4 @@
-//! Rules, names and elections. The simulator (`tools/testing/sim/examples/sites`) covers links and faults.
+//! Rules, names and elections. The simulator's example `sites` covers links and faults.
 
 use std::net::Ipv4Addr;
 

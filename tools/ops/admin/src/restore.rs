@@ -21,10 +21,10 @@ use sched::Spec;
 use serde::Serialize;
 
 use self::apps::Apps;
+use crate::backup::{Backup, COMPLETED, UNDONE};
 use ops_context::context::Context;
 use ops_context::report::Reporter;
 use ops_deploy::app::author;
-use ops_deploy::backup::{Backup, COMPLETED, UNDONE};
 use ops_objects::image::upload::send_missing;
 use ops_objects::values;
 

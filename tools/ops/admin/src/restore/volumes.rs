@@ -9,8 +9,8 @@ use sched::Owner;
 
 use super::Summary;
 use super::apps::Apps;
+use crate::backup::named_volumes;
 use ops_context::context::Context;
-use ops_deploy::backup::named_volumes;
 use ops_deploy::deploy::volumes::planned_apps;
 use ops_deploy::volumes::named::{self, Request};
 

@@ -120,12 +120,12 @@ fn without_mark(password: &str) -> &str {
 }
 
 /// Reads a password as `--password-file` does.
-pub(super) fn read_password(file: &PathBuf) -> Result<String> {
+pub fn read_password(file: &PathBuf) -> Result<String> {
     let text = given(&Credential { secret: backup::PASSWORD, file: Some(file), required: None })?;
     Ok(without_mark(&text.unwrap_or_default()).to_owned())
 }
 
-pub(super) async fn stored(context: &Context, secret: &str) -> Result<String> {
+pub async fn stored(context: &Context, secret: &str) -> Result<String> {
     let value = values::get(context, Kind::Secret, &format!("{NAMESPACE}/{secret}")).await?;
     Ok(String::from_utf8_lossy(&value).into_owned())
 }

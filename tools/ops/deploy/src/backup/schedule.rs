@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a node may take to list its obstacles, which includes measuring its volumes.
 const OBSTACLES_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) const DRILL_REFUSAL: &str = "this flock is a drill, and the repository belongs to another \
+pub const DRILL_REFUSAL: &str = "this flock is a drill, and the repository belongs to another \
     one; for backups of its own, run `quelea backup enable` with a new repository";
 
 /// Changes to the settings. What is not given keeps its value.

@@ -67,7 +67,7 @@ pub(super) async fn take_over(
     Ok(taken)
 }
 
-/// The body as it is, unless it is a spec or source object that would gain rights from the new signature.
+/// The body as it is, unless it would gain rights from the new signature.
 async fn body_for_takeover(context: &Context, last: &Record) -> Result<Option<Vec<u8>>> {
     let Some(body) = last.body.as_deref() else { return Ok(None) };
     if let (Some(Key::App(..)), Ok(app)) = (Key::parse(&last.key), Submission::from_body(body)) {

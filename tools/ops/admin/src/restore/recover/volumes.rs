@@ -12,9 +12,9 @@ use sched::{Owner, Spec};
 
 use super::super::volumes::users;
 use super::Summary;
+use crate::backup::{named_volumes, repository, schedule};
 use ops_context::context::Context;
 use ops_context::text;
-use ops_deploy::backup::{named_volumes, repository, schedule};
 use ops_deploy::deploy::volumes::planned_apps;
 use ops_deploy::volumes::from_backup::{restore_on, restore_on_network, wanted};
 use ops_deploy::volumes::placement::Capacity;

@@ -7,11 +7,11 @@ use records::backup::{BackupSettings, SCRATCH_PREFIX};
 use sched::Owner;
 
 use super::schedule;
-use crate::app::deployment::Deployment;
-use crate::project::run_once;
-use crate::volumes::sources::choice::{self, Choice};
-use crate::volumes::{from_backup, named, remove};
 use ops_context::context::Context;
+use ops_deploy::app::deployment::Deployment;
+use ops_deploy::project::run_once;
+use ops_deploy::volumes::sources::choice::{self, Choice};
+use ops_deploy::volumes::{from_backup, named, remove};
 
 pub struct TestRestore {
     pub snapshot: BackupSnapshot,
@@ -48,7 +48,7 @@ impl TestRestore {
         let spec = spec.ok().context("this version of quelea cannot read the app's spec")?;
         let all = from_backup::snapshots(context, Some(owner)).await?;
         if all.is_empty() {
-            crate::volumes::target::check_has_local_volumes(context, owner).await?;
+            ops_deploy::volumes::target::check_has_local_volumes(context, owner).await?;
         }
         let snapshot = match id {
             Some(id) => choice::by_id(&all, owner, id)?.clone(),
