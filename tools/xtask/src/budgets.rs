@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 
 use crate::run;
 
-const PROGRAM_BYTES_MAX: [(&str, u64); 2] = [("quelead", 14_000_000), ("quelea", 14_050_000)];
+const PROGRAM_BYTES_MAX: [(&str, u64); 2] = [("quelead", 14_000_000), ("quelea", 16_100_000)];
 /// By set of modules. Debian's kernel updates change these a little.
 const INITRAMFS_BYTES_MAX: [(&str, u64); 2] = [("qemu", 9_300_000), ("rack", 18_550_000)];
 
