@@ -118,7 +118,9 @@ fn interrupted_fetch_is_resumed() {
         if image == "hello" {
             ready(&flock, app);
             let why = flock.ok(&["--node", "n1", "why", app]);
-            assert!(why.contains("stopped while pulling the pod's image"), "{why}");
+            // A small blob can arrive before the claim that says "pulling" is on disk.
+            let steps = ["stopped while pulling the pod's image", "stopped while admitting"];
+            assert!(steps.iter().any(|step| why.contains(step)), "{why}");
         } else {
             flock.reason(app, &["neither the spec nor the image"]);
         }
