@@ -12,7 +12,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use compact::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use crossbeam_channel::Sender;
 
 use abi::netlink::{self, NLM_F_DUMP, read_replies};
@@ -207,7 +207,7 @@ pub(crate) fn on_loopback(ports: &[PortMapping]) -> Vec<PortMapping> {
             }
         }
     }
-    found.sort_unstable();
+    found.stable_sort();
     found.dedup();
     found
 }

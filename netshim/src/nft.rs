@@ -29,6 +29,7 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use abi::netlink::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, attribute, attributes};
+use compact::Sort as _;
 
 use crate::Error;
 use crate::listening::InUse;
@@ -155,7 +156,7 @@ pub fn published() -> Result<Vec<PortMapping>, Error> {
         });
         read.map_err(|errno| failed("read nftables table", errno))?;
     }
-    found.sort_unstable();
+    found.stable_sort();
     Ok(found)
 }
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use compact::{BTreeMap, BTreeSet};
+use compact::{BTreeMap, BTreeSet, Sort as _};
 use serde::{Deserialize, Serialize};
 
 use crate::place::{Placement, Tally};
@@ -213,7 +213,7 @@ impl Planner<'_> {
         for (high, from) in crowded {
             let mut own = pods.remove(from.as_str()).unwrap_or_default();
             // The largest first: fewer moves.
-            own.sort_unstable_by(|a, b| b.cmp(a));
+            own.stable_sort_by(|a, b| b.cmp(a));
             for (low, to) in loads.iter().take_while(|(load, _)| *load < mean).take(MOVES_MAX) {
                 for (_, app, at) in &own {
                     let (source, target) = (&self.view.nodes[from], &self.view.nodes[to]);

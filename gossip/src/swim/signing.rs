@@ -8,7 +8,7 @@
 //!
 //! Only new information is verified. Each entry stores its signature, so any node can serve a pull.
 
-use compact::BTreeMap;
+use compact::{BTreeMap, Sort as _};
 
 use crate::api::{Event, Output, Persist};
 use crate::member::{MEMBER_PROOF_BYTES, MemberInfo, Nid, SelfReport, join_proof, split_proof};
@@ -134,7 +134,7 @@ impl Swim {
     /// Requests the signatures that a peer's updates lacked.
     pub(super) fn request_proofs(&mut self, dest: Dest, ctx: &mut Ctx<'_>) {
         let mut missing_proofs = std::mem::take(&mut self.verifier.missing_proofs);
-        missing_proofs.sort_unstable();
+        missing_proofs.stable_sort();
         missing_proofs.dedup();
         for some in missing_proofs.chunks(PULL_MAX) {
             ctx.net.push(dest, tag::MEMBER_PULL, |out| {

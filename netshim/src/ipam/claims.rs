@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use compact::BTreeMap;
+use compact::{BTreeMap, Sort as _};
 
 use super::{PREFIX4_COUNT, hash};
 
@@ -70,7 +70,7 @@ impl Claims {
             let node: Arc<str> = node.into();
             let claimants = self.by_index.entry(index).or_default();
             claimants.push((Probes::of(&node).place(index), node.clone()));
-            claimants.sort_unstable();
+            claimants.stable_sort();
             self.by_node.insert(node, index);
         }
         old
