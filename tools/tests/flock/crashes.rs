@@ -120,7 +120,7 @@ fn interrupted_fetch_is_resumed() {
             let why = flock.ok(&["--node", "n1", "why", app]);
             // A small blob can arrive before the claim that says "pulling" is on disk.
             let steps = ["stopped while pulling the pod's image", "stopped while admitting"];
-            assert!(steps.iter().any(|step| why.contains(step)), "{why}");
+            assert!(steps.iter().any(|words| why.contains(words)), "{why}");
         } else {
             flock.reason(app, &["neither the spec nor the image"]);
         }
