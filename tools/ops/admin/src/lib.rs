@@ -1,4 +1,4 @@
-//! Nodes, machines, keys, the ingress, monitoring, restores and `sync`.
+//! Nodes, machines, keys, the ingress, monitoring, backups to a directory, restores and `sync`.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 

@@ -16,6 +16,7 @@ const TICK: Duration = Duration::from_millis(50);
 /// The readers that may send requests of their own at one time.
 const REQUESTS_MAX: usize = 8;
 
+/// A watch stream that several rollouts share, with a limit on their concurrent requests.
 pub struct Feed {
     namespace: String,
     app: Option<String>,

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 /// The flock keeps so many revisions.
 const REVISIONS_MAX: usize = 20;
 
-/// What is edited.
+/// The part of the project that a step edits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// A variable of the Compose service `web`.
