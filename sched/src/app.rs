@@ -271,6 +271,8 @@ pub(crate) struct CoordinatorState {
     pub(crate) restriction: Option<Restriction>,
     /// Since when it has had slots to fill.
     pub(crate) yielding_since: Option<u64>,
+    /// Since when it has wanted to start an ordered app of which no replica is ready.
+    pub(crate) unready_since: Option<u64>,
     pub(crate) autoscaler: Option<Box<Autoscaler>>,
     /// Failures since a newer pod last became ready; the wall time of the last one; and when the
     /// next slot may be updated.

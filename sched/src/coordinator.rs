@@ -19,6 +19,7 @@ use crate::view::AppKey;
 mod answers;
 mod cron;
 mod fill;
+mod homes;
 pub(crate) mod order;
 mod renew;
 mod scale;
@@ -194,6 +195,9 @@ impl Turn<'_> {
         self.withdraw(key, app, coordination);
         let mut slots = gather(self, key, app, coordination);
         self.note_failures(key, coordination, &slots, spec);
+        if slots.values().flat_map(|slot| &slot.live).any(|pod| pod.ready) {
+            coordination.unready_since = None;
+        }
         let stops = coordination.stops.len();
         // The old revision keeps serving until the newest has proved itself.
         let keep_old = app.on_trial() && !coordination.proven(spec);
@@ -238,6 +242,8 @@ impl Turn<'_> {
                 self.view.homes(spec, *slot).is_some_and(|homes| !homes.is_empty())
             });
         }
+        self.return_to_changed_files((key, app), coordination, spec, &mut slots);
+        order::delay_lost(spec, coordination, &mut slots, self.now_us);
         self.fill(key, app, coordination, &slots, &mut tally);
         if !held {
             self.renew(key, app, coordination, &slots, &mut tally);

@@ -108,18 +108,25 @@ fn why_names_the_replica_that_the_others_wait_for() {
 }
 
 #[test]
-fn lost_replicas_return_together_because_each_may_need_the_others() {
-    let mut f = Flock::new(3, 3);
-    f.submit(&ordered("always", 3, "v1"), false);
-    f.run(3 * S);
-    f.starts.clear();
-    f.never_ready.push("v1".into());
-    let pods = f.nodes.iter().flat_map(|(name, node)| node.pods.keys().map(move |id| (name, id)));
-    for (node, id) in Vec::from_iter(pods.map(|(node, id)| (node.clone(), id.clone()))) {
-        f.observe(&node, &id, PodObservation::Failed { reason: "lost".into(), retryable: false });
+fn of_lost_replicas_the_first_has_a_head_start_but_may_need_the_others() {
+    for needs_others in [false, true] {
+        let mut f = Flock::new(3, 3);
+        f.submit(&ordered("always", 3, "v1"), false);
+        f.run(3 * S);
+        f.starts.clear();
+        f.never_ready.push("v1".into());
+        let pods =
+            f.nodes.iter().flat_map(|(name, node)| node.pods.keys().map(move |id| (name, id)));
+        for (node, id) in Vec::from_iter(pods.map(|(node, id)| (node.clone(), id.clone()))) {
+            let lost = PodObservation::Failed { reason: "lost".into(), retryable: false };
+            f.observe(&node, &id, lost);
+        }
+        f.never_ready.retain(|_| needs_others);
+        f.run(25 * S);
+        assert_eq!((&*f.starts[0].2, f.starts.len()), ("db.0", if needs_others { 1 } else { 3 }));
+        f.run(15 * S);
+        assert_eq!(f.starts.len(), 3);
     }
-    f.run(30 * S);
-    assert_eq!(f.starts.len(), 3);
 }
 
 #[test]

@@ -214,3 +214,23 @@ fn after_a_power_cut_the_quickest_machines_take_only_their_share() {
         }
     }
 }
+
+#[test]
+fn after_a_power_cut_replicas_return_to_the_files_that_they_may_have_changed() {
+    let mut flock = Flock::new(5, 1);
+    let mount = "configs = [{ name = 'settings', path = '/settings', writable = true }]";
+    flock.submit(&app("web", "replicas = 5", mount), false);
+    flock.run(10 * S);
+    let nodes = flock.up();
+    let places = |flock: &Flock| Vec::from_iter(nodes.iter().map(|it| flock.slots_on(it, "web")));
+    let former = places(&flock);
+    let before = nodes.iter().map(|it| (it.clone(), flock.map[&format!("n/{it}")].0.clone()));
+    let before = Vec::from_iter(before);
+    nodes.iter().for_each(|node| flock.kill(node));
+    flock.run(10 * S);
+    nodes[..3].iter().for_each(|node| start_cold(&mut flock, node, &before));
+    flock.run(60 * S);
+    nodes[3..].iter().for_each(|node| start_cold(&mut flock, node, &before));
+    flock.run(20 * S);
+    assert_eq!((places(&flock), flock.ready("web")), (former, 5));
+}

@@ -48,7 +48,8 @@ pub const SPEC: Section = Section {
         key(
             "deadline",
             "Jobs and cron apps: how long a pod may take from its first start, retries included, \
-             up to 30d. After that the pod is stopped and marked as failed. Default: no limit.",
+             up to 30d. After that the pod is stopped and marked as failed. A pod whose program \
+             cannot be started has no first start, and raises an alert. Default: no limit.",
             "deadline = \"2h\"",
         ),
         key(

@@ -1,0 +1,40 @@
+//! A replica that may have changed a mounted file returns to the node that has saved the change.
+
+use compact::BTreeMap;
+
+use super::Slot;
+use crate::app::{App, CoordinatorState};
+use crate::spec::Spec;
+use crate::turn::Turn;
+use crate::view::AppKey;
+
+/// How soon a slot that waits for its node is looked at again.
+const RECHECK_US: u64 = 1_000_000;
+
+impl Turn<'_> {
+    /// Prefers the node of each slot's last pod, and waits for it after a power cut of all nodes.
+    pub(super) fn return_to_changed_files(
+        &self,
+        (key, app): (&AppKey, &App),
+        coordination: &mut CoordinatorState,
+        spec: &Spec,
+        slots: &mut BTreeMap<u32, Slot>,
+    ) {
+        let containers = spec.containers.peek();
+        if !containers.iter().flat_map(|c| c.secrets.iter().chain(&c.configs)).any(|it| it.writable)
+        {
+            return;
+        }
+        let is_cold_start = self.view.cold_start_share(app, spec).is_some();
+        for claim in self.view.claims_of(key) {
+            let pod = &*claim.record;
+            let Some(slot) = slots.get_mut(&pod.slot).filter(|it| !it.offered) else { continue };
+            if self.view.is_live(pod) {
+                let history = coordination.slots.entry(pod.slot).or_default();
+                history.preferred.get_or_insert_with(|| pod.node.clone());
+            } else if is_cold_start {
+                slot.wait_until = slot.wait_until.max(self.now_us + RECHECK_US);
+            }
+        }
+    }
+}
