@@ -148,7 +148,7 @@ async fn attempt(
     (status.running, status.attempt_ms) = (true, began_ms);
     write(&status).await?;
     let result = back_up(shared, settings, &mut status).await;
-    if let Err(error @ BackupError::Sparse) = &result {
+    if let Err(error @ (BackupError::Sparse | BackupError::Yielded)) = &result {
         // It stays due, and is now the last in line. Only a repetition is a failure.
         if was_cut_off {
             status.error = error.to_string();

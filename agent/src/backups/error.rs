@@ -75,6 +75,8 @@ pub(crate) enum BackupError {
          backups again; shrink those files, or back up less often"
     )]
     Sparse,
+    #[error("it was cancelled again for a restore, an import or a conversion; it is repeated")]
+    Yielded,
     #[error(
         "restic has exceeded its memory limit of {} MiB on node {node}, which is half of the \
          node's; use a node with more, or keep fewer files in a volume",

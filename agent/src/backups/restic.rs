@@ -60,6 +60,7 @@ if [ -n "$SSH_KEY" ]; then
   set -- -o "sftp.args=$ssh -o ConnectTimeout=15 -o ServerAliveInterval=15" "$@"
 fi
 if [ -n "$CA_CERT" ]; then printf '%s\n' "$CA_CERT" >$own.pem; set -- --cacert $own.pem "$@"; fi
+if [ -n "$S3_BUCKET_LOOKUP" ]; then set -- -o "s3.bucket-lookup=$S3_BUCKET_LOOKUP" "$@"; fi
 exec restic "$@""#;
 
 /// Restic's tag for a snapshot from which a repair has removed data.

@@ -27,6 +27,8 @@ const COMPRESSION_MAX: u64 = 4;
 /// How long a backup waits for a copy, which may be due at the same time every day, and how long a
 /// replacement of the files waits for a backup.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
+/// A backup that has kept a command waiting for this long is cancelled, and repeated after it.
+pub(crate) const YIELD_AFTER: Duration = Duration::from_secs(10);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Ends the status of a volume that is being backed up.
 const DESTINATION: &str = "the backup repository";
@@ -75,6 +77,7 @@ pub(super) async fn back_up(
     let item = backup::item_of(owner);
     let volume = Volume::open(&shared.core, &shared.opener, owner).await?;
     let has_writers = lock(&volume).await?;
+    shared.awaited.lock().await.remove(owner);
     let source = async {
         let history = history(shared, &volume, dump_in_doubt).await?;
         let source = prepare(shared, &volume, has_writers, settings.live.contains(&item), &history);
@@ -203,7 +206,7 @@ async fn upload(
     let label = Label { item, method, tags, reads_all };
     let summary = tokio::select! {
         summary = restic.back_up(settings, &label, &paths) => summary,
-        Err(error) = watch(shared, view) => return Err(error),
+        Err(error) = watch(shared, &volume.owner, view) => return Err(error),
         Ok(()) = until_others_wait_for_holes(shared, volume) => return Err(BackupError::Sparse),
     };
     if let Err(error) = view.check().await {
@@ -237,8 +240,11 @@ async fn until_others_wait_for_holes(
 }
 
 /// Ends when the backup cannot go on.
-async fn watch(shared: &ServerState, view: &View) -> Result<(), BackupError> {
+async fn watch(shared: &ServerState, owner: &Owner, view: &View) -> Result<(), BackupError> {
     loop {
+        if shared.awaited.lock().await.remove(owner) && view.pause.is_none() {
+            return Err(BackupError::Yielded);
+        }
         view.check().await?;
         if let Some(problem) = shared.core.patient().read(backups::storage_problem).await? {
             return Err(BackupError::ServerSilent { problem });

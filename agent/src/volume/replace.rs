@@ -26,7 +26,7 @@ use crate::boxed::blocking;
 use crate::error::ApiError;
 use crate::moves::quota_mode;
 use crate::node::Cluster;
-use crate::node::command::{LockFiles, ReportVolume};
+use crate::node::command::ReportVolume;
 use crate::state::ServerState;
 
 /// The time for this node to hear of a pod that mounted a volume just before it was blocked.
@@ -97,8 +97,7 @@ impl Volume {
                 return Ok(files::replace(shared, &self.owner, (status, event), install).await?);
             }
         };
-        let locked = self.core.command(LockFiles { owner: owner.clone(), status }).await?;
-        locked.map_err(ApiError::from)?;
+        files::Files::lock(shared, &owner, status).await?;
         let usage = self.replace_mounted(mount, &shared.name, old, new).await;
         self.unlock().await;
         crate::retained::measure(&self.core).await;

@@ -142,6 +142,7 @@ fn power_cuts_and_wrong_credentials_lose_nothing() {
     let first = listing(&flock);
     let enable = format!("enable {S3} --image restic");
     refused(&flock, &enable, &[("AWS_SECRET_ACCESS_KEY", "wrong")], "check the S3 key");
+    refused(&flock, &enable, &[("S3_BUCKET_LOOKUP", "guess")], "bad bucket-lookup style");
     assert!(!flock.ok(&["ls"]).contains("quelea-system"));
     assert!(!flock.ok(&["secret", "ls"]).contains("quelea-system"));
     backup_ok(&flock, &enable);

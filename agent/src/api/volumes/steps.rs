@@ -10,7 +10,7 @@ use volume_steps::Clock;
 use volume_steps::node::Refusal;
 use volume_steps::node::files::{Files, Replacements};
 
-use crate::backups::volume::{BUSY_TIMEOUT, POLL_INTERVAL, is_backup_running};
+use crate::backups::volume::{BUSY_TIMEOUT, POLL_INTERVAL, YIELD_AFTER, is_backup_running};
 use crate::boxed::blocking;
 use crate::error::ApiError;
 use crate::node::command::{LockFiles, TakeFiles, UnlockFiles};
@@ -56,13 +56,17 @@ impl Files for ServerState {
         blocking(move || work(&Real, &places)).await
     }
 
-    /// Waits for a backup: it starts by itself, and the operator has already stopped the apps.
+    /// Waits for a backup, and then cancels it: it starts by itself, and the operator has already
+    /// stopped the apps.
     async fn lock(&self, owner: &Owner, status: &'static str) -> Result<u64, ApiError> {
         let began = Instant::now();
         loop {
             match self.core.command(LockFiles { owner: owner.clone(), status }).await? {
                 Err(error) if is_backup_running(&error) && began.elapsed() < BUSY_TIMEOUT => {}
                 locked => return Ok(locked?),
+            }
+            if began.elapsed() >= YIELD_AFTER {
+                self.awaited.lock().await.insert(owner.clone());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

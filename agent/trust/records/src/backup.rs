@@ -65,15 +65,19 @@ pub const PASSWORD: &str = "backup-password";
 pub const S3_KEY_ID: &str = "backup-s3-key-id";
 pub const S3_SECRET: &str = "backup-s3-secret";
 pub const S3_REGION: &str = "backup-s3-region";
+pub const S3_TOKEN: &str = "backup-s3-session-token";
+pub const S3_LOOKUP: &str = "backup-s3-bucket-lookup";
 pub const SSH_KEY: &str = "backup-ssh-key";
 pub const KNOWN_HOSTS: &str = "backup-known-hosts";
 pub const CA_CERT: &str = "backup-ca-cert";
 /// The secrets that open a repository, each with its environment variable in the pod.
-pub const CREDENTIALS: [(&str, &str); 7] = [
+pub const CREDENTIALS: [(&str, &str); 9] = [
     (PASSWORD, "RESTIC_PASSWORD"),
     (S3_KEY_ID, "AWS_ACCESS_KEY_ID"),
     (S3_SECRET, "AWS_SECRET_ACCESS_KEY"),
     (S3_REGION, "AWS_DEFAULT_REGION"),
+    (S3_TOKEN, "AWS_SESSION_TOKEN"),
+    (S3_LOOKUP, "S3_BUCKET_LOOKUP"),
     (SSH_KEY, "SSH_KEY"),
     (KNOWN_HOSTS, "KNOWN_HOSTS"),
     (CA_CERT, "CA_CERT"),

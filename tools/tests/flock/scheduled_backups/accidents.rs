@@ -399,10 +399,11 @@ exec real "$@""#;
 }
 
 #[test]
-fn an_import_waits_for_a_running_backup() {
+fn an_import_cancels_a_long_backup_which_is_then_repeated() {
     let store = Store::new("busy");
     let flock = store.flock("busy", 1);
-    flock.file("script", "#!/bin/sh\n[ \"$1\" = backup ] && sleep 6\nexec real \"$@\"");
+    let hang = "grep -qs second /volumes/files/note && sleep 9999";
+    flock.file("script", &format!("#!/bin/sh\n{hang}\nexec real \"$@\""));
     sh(&flock, "mv restic/bin/restic restic/bin/real; install script restic/bin/restic");
     super::import(&flock, "restic", &[]);
     run_files(&flock, "shop", "");
@@ -416,6 +417,10 @@ fn an_import_waits_for_a_running_backup() {
         flock.line("volume ls -o json").contains("copying to the backup repository")
     });
     flock.line(&format!("volume import shop/files {archive} --replace"));
+    within(RESTIC_TIMEOUT, "the backup is repeated", || {
+        flock.json(&["backup", "ls", "shop/files"]) != serde_json::json!([])
+    });
     flock.line("start shop/web");
     assert_eq!(exec(&flock, "shop/web.0", "cat /files/note"), "first\n");
+    flock.refuses("backup ls shop/web.0", "name one of its volumes: shop/files");
 }

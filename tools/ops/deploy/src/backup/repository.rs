@@ -76,6 +76,8 @@ fn needs<'a>(address: &str, options: &'a Options) -> Result<Vec<Credential<'a>>>
             need(backup::S3_KEY_ID, None, Some(keys)),
             need(backup::S3_SECRET, None, Some(keys)),
             need(backup::S3_REGION, None, None),
+            need(backup::S3_TOKEN, None, None),
+            need(backup::S3_LOOKUP, None, None),
             need(backup::CA_CERT, Some(&options.ca_cert), None),
         ]);
     } else if is_sftp {
@@ -138,6 +140,8 @@ pub async fn access(
     settings: &BackupSettings,
 ) -> Result<RepositoryAccess> {
     let (mut credentials, mut former_password) = (BTreeMap::new(), None);
+    let key = Credential { secret: backup::S3_KEY_ID, file: None, required: None };
+    let has_new_key = given(&key)?.is_some();
     for need in needs(address, options)? {
         let value = match (given(&need)?, need.required) {
             (Some(value), _) if need.secret == backup::PASSWORD => {
@@ -147,6 +151,8 @@ pub async fn access(
                 without_mark(&value).to_owned()
             }
             (Some(value), _) => value,
+            // A session token is valid only with the key that it came with.
+            (None, _) if need.secret == backup::S3_TOKEN && has_new_key => continue,
             (None, _) if settings.credentials.contains_key(need.secret) => {
                 stored(context, need.secret).await?
             }

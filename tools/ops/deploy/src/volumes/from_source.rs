@@ -51,7 +51,8 @@ pub async fn restore(
     let apps = users(context, &Vec::from_iter(steps.iter().map(|step| &step.to))).await?;
     let names = BTreeSet::from_iter(apps.iter().map(|it| format!("{}/{}", it.namespace, it.app)));
     let volume = steps.first().map(|step| step.to.to_string()).unwrap_or_default();
-    let name = format!("the restore of {}", found.project.as_ref().unwrap_or(&volume));
+    let project = request.into.as_ref().or(found.project.as_ref());
+    let name = format!("the restore of {}", project.unwrap_or(&volume));
     let work = Box::pin(replace(context, found, request, steps, apps));
     if names.is_empty() {
         return work.await;

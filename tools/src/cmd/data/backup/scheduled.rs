@@ -125,6 +125,9 @@ pub(super) async fn run(context: &Context, format: Format, action: &BackupAction
             let owner = (volume != FLOCK).then(|| target::parse(volume)).transpose()?;
             let list = || async {
                 let snapshots = from_backup::snapshots(context, owner.as_ref()).await?;
+                if let Some(owner) = owner.as_ref().filter(|_| snapshots.is_empty()) {
+                    target::check_has_local_volumes(context, owner).await?;
+                }
                 output::list(format, &snapshots, SNAPSHOT_COLUMNS, |snapshot| snapshot.id.clone())
             };
             repeat(watch.watch, format, list).await

@@ -180,7 +180,7 @@ pub fn describe(
     all.extend(copies.map(|(it, flaw)| {
         Source {
             id: it.kept.as_ref().map_or(it.node.clone(), |number| format!("{}:{number}", it.node)),
-            kind: it.state.clone(),
+            kind: if crate::volumes::is_diverged(it) { "diverged" } else { &it.state }.to_owned(),
             // A node that was down learns late that its data is outdated.
             time_ms: if flaw == Some(REPLACED) { it.written_ms } else { it.since_ms },
             bytes: it.bytes,
