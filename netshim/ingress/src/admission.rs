@@ -113,6 +113,8 @@ pub(crate) struct Permit {
 pub(crate) struct OpenRequest {
     _work: Work,
     _stream: Option<Lease>,
+    /// Set if it is evicted without its connection.
+    pub(crate) eviction: Option<Eviction>,
 }
 
 impl Permit {
@@ -135,16 +137,22 @@ impl Permit {
         has_room.then_some(self)
     }
 
-    /// Counts a request for the app at this address.
-    pub(crate) fn open_request(&self, app: SocketAddrV4) -> OpenRequest {
+    /// Counts a request for the app at this address. A connection that `is_shared` carries the
+    /// requests of many clients and apps, so it belongs to none and does not end with one.
+    pub(crate) fn open_request(&self, app: SocketAddrV4, is_shared: bool) -> OpenRequest {
         let owner = Owner::new(Some(app), self.client);
+        if is_shared {
+            let stream = self.admission.streams.enter(owner);
+            let eviction = Some(stream.eviction());
+            return OpenRequest { _work: self.lease.work().0, _stream: Some(stream), eviction };
+        }
         if self.group.load(Relaxed) != owner.group {
             self.group.store(owner.group, Relaxed);
             self.lease.set_owner(owner);
         }
         let (_work, has_others) = self.lease.work();
         let _stream = has_others.then(|| self.admission.streams.enter_within(&self.lease, owner));
-        OpenRequest { _work, _stream }
+        OpenRequest { _work, _stream, eviction: None }
     }
 
     pub(crate) fn eviction(&self) -> Eviction {

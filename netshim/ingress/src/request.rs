@@ -119,7 +119,10 @@ impl Exchange<'_> {
             head.uri = rewrite::with_path(&head.uri, path)?;
         }
         self.route = Some(route);
-        let open = client.permit.open_request(route.to);
+        // Only the flock's own list counts, because one app's must not change the others' shares.
+        let is_shared =
+            head.version == Version::HTTP_2 && contains(&snapshot.trusted_proxies, client.ip);
+        let mut open = client.permit.open_request(route.to, is_shared);
         self.meter =
             Meter(route.slot.and_then(|slot| client.server.shared.counters.get()?.slot(slot)));
         let is_trusted = |ip| {
@@ -157,7 +160,12 @@ impl Exchange<'_> {
         if routes.depend_on_path() || route.options.rewrite.is_some() {
             headers::strip_path_overrides(&mut head.headers);
         }
-        self.forward((route, origin, host), (head, body), upgrade, open).await
+        let eviction = open.eviction.take();
+        let reply = pin!(self.forward((route, origin, host), (head, body), upgrade, open));
+        match eviction {
+            Some(mut eviction) => eviction.guard(reply).await.unwrap_or(Err(Page::NoReplica)),
+            None => reply.await,
+        }
     }
 
     /// Sends a request that has passed all guards to a replica.

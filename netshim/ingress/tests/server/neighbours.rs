@@ -14,6 +14,9 @@ const SIZES: Sizes = Sizes { connections: 40, client_connections: 16, streams: 2
 /// The address of the app `slow.test`. Limits tell apps apart by their addresses.
 const SLOW: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
+/// The client that is a trusted proxy.
+const BALANCER: u8 = 250;
+
 /// An ingress with small limits, whose clients name themselves in a PROXY header.
 struct Rig {
     ingress: Ingress,
@@ -26,8 +29,9 @@ impl Rig {
     fn new(name: &str, slow: Route) -> Self {
         let (to, _quick) = replica("X-App: web\r\n");
         let proxies = vec![(Ipv4Addr::LOCALHOST.into(), 32)];
-        let setup =
-            Setup { routes: vec![route("a.test", to, false), slow], proxies, ..Setup::default() };
+        let trusted_proxies = vec![(Ipv4Addr::new(192, 0, 2, BALANCER).into(), 32)];
+        let routes = vec![route("a.test", to, false), slow];
+        let setup = Setup { routes, proxies, trusted_proxies, ..Setup::default() };
         let mut ingress = sized_ingress(name, setup, 2, SIZES);
         let path = ingress.path.with_extension("counters");
         let mut options = std::fs::File::options();
@@ -144,18 +148,31 @@ fn a_client_at_its_own_limit_is_refused_and_named() {
     rig.recover(Limit::IngressClientConnections);
 }
 
+/// The start of an HTTP/2 connection with so many requests.
+fn requests(count: u8) -> Vec<u8> {
+    let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
+    for n in 0..count {
+        // A HEADERS frame of 14 bytes that ends its stream, with `GET http://slow.test/`.
+        bytes.extend([0, 0, 14, 1, 5, 0, 0, 0, 2 * n + 1]);
+        bytes.extend(b"\x82\x86\x84\x01\x09slow.test");
+    }
+    bytes
+}
+
+#[test]
+fn a_load_balancer_loses_requests_of_the_full_app_but_not_its_connection() {
+    let (rig, _, _seen) = Rig::with_slow_app("balancer");
+    let balancer = rig.connect(BALANCER, &requests(100));
+    rig.until(Limit::IngressStreams, |it| it.refused == 80 && it.used == 20);
+    std::thread::sleep(Duration::from_millis(200));
+    rig.until(Limit::IngressStreams, |it| it.used == 20);
+    drop(balancer);
+    rig.recover(Limit::IngressStreams);
+}
+
 #[test]
 fn a_client_with_many_http2_requests_loses_its_connection() {
     let (rig, port, seen) = Rig::with_slow_app("streams");
-    let requests = |count: u8| {
-        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
-        for n in 0..count {
-            // A HEADERS frame of 14 bytes that ends its stream, with `GET http://slow.test/`.
-            bytes.extend([0, 0, 14, 1, 5, 0, 0, 0, 2 * n + 1]);
-            bytes.extend(b"\x82\x86\x84\x01\x09slow.test");
-        }
-        bytes
-    };
     let neighbour = rig.connect(2, &requests(4));
     let its_upstreams = [(); 4].map(|()| seen.recv_timeout(WAIT).unwrap());
     assert!(is_closed(&rig.connect(1, &requests(100))));
