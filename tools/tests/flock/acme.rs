@@ -1,11 +1,12 @@
-//! Certificates from Pebble, through real nodes.
+//! Certificates from Pebble and step-ca, through real nodes.
 
 use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
 
-use pebble::{DNS_API, Pebble};
+use pebble::{DNS_API, Daemon, Pebble};
 use serde_json::{Value, json};
 
-use crate::support::{Flock, eventually, hello_spec};
+use crate::support::{Flock, eventually, hello_spec, within};
 
 const SHOP: &str = "shop.example.com";
 
@@ -120,4 +121,71 @@ fn a_node_without_ingress_explains_each_failure_and_gets_the_key_with_its_label(
     assert_eq!(pebble.served(SHOP, 2), None);
     flock.ok(&["label", "n2", "edge=yes"]);
     serve(&pebble, SHOP, &[2], 1);
+}
+
+/// Caddy's CA, which is step-ca. It finds names only in these lines of its own `/etc/hosts`.
+fn step_ca(flock: &Flock, hosts: &str) -> Daemon {
+    let config = "{\nadmin off\nskip_install_trust\nauto_https disable_redirects\n}\n\
+                  https://10.77.0.254:9000 {\ntls internal\nacme_server\n}\n";
+    let script = format!(
+        "mount --bind {} /etc/hosts && mount --bind {} /etc/resolv.conf && exec caddy run --config {}",
+        flock.file("hosts", hosts),
+        flock.file("resolv.conf", "nameserver 127.0.0.1\n"),
+        flock.file("Caddyfile", config),
+    );
+    let mut caddy = pebble::in_netns(&flock.run_dir().join("supervisor.pid"), "unshare");
+    caddy.args(["-m", "sh", "-c", &script]);
+    caddy.env("XDG_DATA_HOME", &flock.dir).env("XDG_CONFIG_HOME", &flock.dir);
+    let (log, root) = (flock.path("caddy.log"), flock.path("caddy/pki/authorities/local/root.crt"));
+    let caddy = Daemon::spawn(&mut caddy, log.as_ref()).unwrap();
+    eventually("Caddy has its own certificate", || {
+        std::fs::read_to_string(&log).unwrap().contains("certificate obtained successfully")
+    });
+    let directory = "https://10.77.0.254:9000/acme/local/directory";
+    flock.ok(&["ingress", "set", "--acme-directory", directory, "--acme-ca", &root]);
+    caddy
+}
+
+/// Twenty names and their addresses. The first two lead elsewhere, and are ordered first.
+fn twenty_names() -> impl Iterator<Item = (String, &'static str)> {
+    (0..20)
+        .map(|n| (format!("h{n:02}.example.com"), if n < 2 { "10.77.0.254" } else { "10.77.0.1" }))
+}
+
+fn two_wrong_names_hold_up_no_other(flock: &Flock) {
+    let routes =
+        twenty_names().map(|(host, _)| format!("[[publish]]\nhost = '{host}'\nto = 8080\n"));
+    let spec = hello_spec(1, &String::from_iter(routes));
+    flock.ok(&["run", "--detach", &flock.file("web.toml", &spec)]);
+    let mut last = Value::Null;
+    within(Duration::from_secs(60), "there are 18 certificates and two errors", || {
+        let routes = flock.json(&["ingress", "ls"]);
+        let states = routes.as_array().unwrap().iter();
+        let states =
+            Value::from_iter(states.map(|it| json!([it["expires_s"].is_u64(), it["errors"]])));
+        if states != last {
+            println!("{states}");
+            last = states;
+        }
+        let all = last.as_array().unwrap();
+        let names_cause = |it: &&Value| it[0] == false && it[1].to_string().contains("10.77.0.254");
+        let issued = all.iter().filter(|it| **it == json!([true, []])).count();
+        (issued, all.iter().filter(names_cause).count()) == (18, 2)
+    });
+}
+
+#[test]
+fn names_with_wrong_dns_hold_up_no_other_at_pebble() {
+    let flock = Flock::up("acme-many", 1);
+    let pebble = pebble(&flock, &[]);
+    twenty_names().for_each(|(host, address)| pebble.point(&host, address).unwrap());
+    two_wrong_names_hold_up_no_other(&flock);
+}
+
+#[test]
+fn names_with_wrong_dns_hold_up_no_other_at_step_ca() {
+    let flock = Flock::up("acme-step", 1);
+    let hosts = twenty_names().map(|(host, address)| format!("{address} {host}\n"));
+    let _caddy = step_ca(&flock, &String::from_iter(hosts));
+    two_wrong_names_hold_up_no_other(&flock);
 }

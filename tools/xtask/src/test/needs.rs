@@ -15,8 +15,9 @@ const UNIT: &[Requirement] = &[
     ("ip", "iproute2"),
     ("nft", "nftables"),
     ("conntrack", "conntrack"),
-    // An ACME server, and users' own certificates.
+    // Two ACME servers, and users' own certificates.
     ("pebble", "pebble"),
+    ("caddy", "caddy"),
     ("openssl", "openssl"),
     // File systems that `initd`'s state disk tests must recognise or refuse.
     ("mkfs.ext4", "e2fsprogs"),
