@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 pub use capture::{Capture, Packet, Point};
 use mio::net::TcpStream;
 
-/// The payload of a test datagram.
+/// The start of a test datagram.
 const PAYLOAD: [u8; 4] = *b"qprb";
+/// Its size, which any path allows. Some rules drop only large packets.
+const PAYLOAD_BYTES: usize = 1_200;
 /// The pause between two looks at the connections, in which the datagrams are repeated.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How often a datagram is sent, because one may be lost.
@@ -49,7 +51,7 @@ impl Client {
         match self {
             Self::Udp(socket, to) => {
                 // A firewall that drops the datagram makes this fail; the capture shows that.
-                let _ = socket.send_to(&PAYLOAD, to);
+                let _ = socket.send_to(&PAYLOAD.repeat(PAYLOAD_BYTES / PAYLOAD.len()), to);
                 round >= DATAGRAMS
             }
             Self::Tcp(stream) => {

@@ -159,14 +159,18 @@ fn find_option(command: &str, name: &str) -> Option<(bool, &'static str, Answer)
 
 /// Gives the options between `compose` and its verb their long names: `-f` and `-p` mean something
 /// else after it. Splits `deployment/web` where a row expects a kind.
-fn normalise(args: &[String]) -> Vec<String> {
+fn normalise(root: &Command, args: &[String]) -> Vec<String> {
     let has_kinds = args
         .iter()
         .any(|it| is_among("get|describe|delete|edit|rollout", it) || it.starts_with("--replicas"))
         && !args.iter().any(|it| is_among("run|exec|-f|--filename", it));
     let (mut done, mut before_verb) = (Vec::<String>::new(), true);
     for arg in args {
-        let is_value = done.last().is_some_and(|last| last.starts_with('-'));
+        let is_switch = |flag: &str| {
+            let mut switches = root.get_arguments().filter(|it| !it.get_action().takes_values());
+            switches.any(|it| it.get_long().is_some_and(|it| flag.strip_prefix("--") == Some(it)))
+        };
+        let is_value = done.last().is_some_and(|last| last.starts_with('-') && !is_switch(last));
         before_verb &= is_value || arg.starts_with('-') || is_among(PREFIXES, arg);
         match (arg.as_str(), split_kind(arg)) {
             ("-f", _) if before_verb => done.push("--file".into()),
@@ -180,7 +184,7 @@ fn normalise(args: &[String]) -> Vec<String> {
 
 /// `None` if the tables have nothing for this line.
 pub(super) fn translate(root: &Command, typed: &[String]) -> Option<Translation> {
-    let (args, mut answers) = (normalise(typed), Vec::new());
+    let (args, mut answers) = (normalise(root, typed), Vec::new());
     let is_shared = |flag: &str| {
         takes_value(root, flag) || is_among("--file|--profile|--env-file|--replicas", flag)
     };

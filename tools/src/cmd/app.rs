@@ -14,8 +14,8 @@ use anyhow::{Result, ensure};
 use crate::ops::app::spec;
 use crate::ops::context::Context;
 use crate::ops::deploy::remove::{Selection, remove};
-use crate::ops::project::Project;
 use crate::ops::project::lifecycle;
+use crate::ops::project::{self, Project};
 use crate::output::{self, Format, rollout};
 use crate::{cli, terminal};
 
@@ -72,12 +72,21 @@ pub(super) async fn scale_each(
     format: Format,
     mut args: cli::Scale,
 ) -> Result<ExitCode> {
-    let mut more = std::mem::take(&mut args.more).into_iter();
-    loop {
-        let code = scale::scale(context, format, &args).await?;
-        let Some(next) = more.next().filter(|_| code == ExitCode::SUCCESS) else { return Ok(code) };
-        (args.app.app, args.replicas) = next;
+    if args.more.is_empty() {
+        return scale::scale(context, format, &args).await;
     }
+    let options = rollout::show(args.app.detach, args.app.timeout);
+    let mut outcomes = Vec::new();
+    args.more.insert(0, (args.app.app, args.replicas));
+    for (app, replicas) in &args.more {
+        let outcome = project::scale::scale(context, app, *replicas, &args.force, &options).await?;
+        let code = rollout::finish(context, Format::Table, &outcome)?;
+        outcomes.push(outcome);
+        if code != ExitCode::SUCCESS {
+            break;
+        }
+    }
+    rollout::finish_all(context, format, &outcomes)
 }
 
 /// `quelea rollback`.

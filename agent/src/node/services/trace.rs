@@ -2,7 +2,8 @@
 
 mod address;
 
-use std::net::IpAddr;
+use sched::spec::host_access::API;
+use std::net::{IpAddr, SocketAddr};
 
 use client::types::{Step, Trace};
 use netshim::policy::{Party, PolicyDenial};
@@ -131,8 +132,17 @@ impl Services {
         let gateway = network.ipam().prefix4_of(node).map(|prefix| prefix.gateway().into());
         let is_local = service
             .is_some_and(|ip| ip.is_loopback() || (service == gateway && via.port == Some(53)));
-        if is_local && from.pod.as_ref().is_some_and(|(_, app)| grants.reads(Some(&app.0))) {
-            let rule = "a pod always reaches itself and its name server".into();
+        let api = cluster.nodes.get(node).and_then(|it| it.api.parse::<SocketAddr>().ok());
+        let is_api =
+            via.is_tcp && api.is_some_and(|it| service.zip(via.port) == Some((it.ip(), it.port())));
+        let app = from.pod.as_ref().map(|(_, app)| app).filter(|app| grants.reads(Some(&app.0)));
+        let spec = app.and_then(|app| cluster.sched.spec_of(&app.0, &app.1));
+        if app.is_some() && is_local || is_api && spec.is_some_and(|it| it.has_host_access(API)) {
+            let rule = match is_local {
+                true => "a pod always reaches itself and its name server",
+                false => "the host access `api` opens its node's API, if the node grants it",
+            }
+            .into();
             let steps = vec![Step { node: node.into(), passes: true, rule }];
             return Ok(Trace { from: from.name, to: to.into(), passes: true, steps });
         }

@@ -109,6 +109,8 @@ impl Bundle {
             return Ok(operator.record(&key.to_string(), held, record.map(KeyRecord::encode)));
         }
         let authority = signing_key(&self.authority()?)?;
+        // Several commands may use one bundle at once. Not every file system can lock a directory.
+        let _lock = std::fs::File::open(&self.dir).inspect(|dir| drop(dir.lock()));
         let mut known = read_keyring(&self.dir)?;
         let key = key.to_string();
         let last = known.iter().position(|r| *r.key == key).map(|at| known.remove(at));
@@ -394,5 +396,18 @@ mod tests {
         for bad in ["", "-a", "a-", "N1", "a.b", "a/b", "ü", &"a".repeat(64)] {
             assert!(!name_is_valid(bad), "{bad}");
         }
+    }
+
+    #[test]
+    fn concurrent_commands_all_reach_the_keyring() {
+        let dir = scratch::temp_dir("concurrent");
+        let bundle = Bundle::create(&dir.join("bundle"), "test", "alice").unwrap();
+        let names = Vec::from_iter((0..8).map(|number| format!("n{number}")));
+        std::thread::scope(|scope| {
+            for name in &names {
+                scope.spawn(|| bundle.issue_node(name, &dir.join(name.as_str())).unwrap());
+            }
+        });
+        assert_eq!(bundle.nodes().unwrap().len(), names.len());
     }
 }

@@ -280,10 +280,13 @@ fn mask(root: &OwnedFd) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Enters a running container's mount and cgroup namespaces. The clone has entered its PID
+/// Enters a running container's mount namespace. The clone has entered its PID
 /// namespace, and the user namespace comes last. Network, IPC and UTS are the shim's.
 fn enter_running(pidfd: BorrowedFd<'_>) -> Result<(), StepError> {
-    at(Step::Setns, 0, sys::setns(pidfd, libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP))?;
+    at(Step::Setns, 0, sys::setns(pidfd, libc::CLONE_NEWNS))?;
+    // Its own cgroup has no limits. As the root of a namespace it leads a runtime that sizes itself
+    // to the top of /sys/fs/cgroup, which is the container's.
+    at(Step::Setns, 0, sys::unshare(libc::CLONE_NEWCGROUP))?;
     at(Step::Setns, 1, rustix::process::chdir(c"/"))
 }
 

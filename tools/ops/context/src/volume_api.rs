@@ -19,6 +19,9 @@ use anyhow::bail;
 use client::Endpoint;
 use client::types::{Volume, VolumeEpoch};
 
+/// The time that a node may take from joining the flock to answering requests.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
 impl Clock for Context {
     fn now(&self) -> Instant {
         Instant::now()
@@ -155,8 +158,25 @@ pub async fn place(context: &Context, wanted: &PlaceVolumes) -> Result<Vec<Volum
 /// Has one node create a volume, and returns the epoch to sign.
 pub async fn create_on(endpoint: &Endpoint, owner: &Owner, create: &CreateVolume) -> Result<u64> {
     let path = routes::create_volume(escape(&owner.namespace), escape(&owner.app));
-    let answer: VolumeEpoch = endpoint.post(&path, create).await?;
+    let answer: VolumeEpoch = once_listening(|| endpoint.post(&path, create)).await?;
     Ok(answer.epoch)
+}
+
+/// Repeats a request to a node that has joined the flock, but may not listen yet.
+async fn once_listening<T, F>(request: impl Fn() -> F) -> Result<T, client::Error>
+where
+    F: Future<Output = Result<T, client::Error>>,
+{
+    use client::Error::{Refused, Unreachable};
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        match request().await {
+            Err(Unreachable { .. } | Refused { code: ErrorCode::UpstreamFailed, .. })
+                if Instant::now() < deadline => {}
+            result => return result,
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
 }
 
 /// The code with which a node refused a request.
@@ -184,4 +204,21 @@ pub async fn files_of(context: &Context, owner: &Owner) -> Result<FilesOf> {
 
 pub async fn on_node(endpoint: &Endpoint) -> Result<Vec<Volume>> {
     Ok(endpoint.get(&routes::volumes()).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_waits_for_a_node_that_starts() {
+        let calls = std::cell::Cell::new(0);
+        let request = || async {
+            match calls.replace(calls.get() + 1) {
+                0 => Err(client::Error::Unreachable { endpoint: "n2".into(), reason: "no".into() }),
+                count => Ok(count),
+            }
+        };
+        assert_eq!(once_listening(request).await.unwrap(), 1);
+    }
 }

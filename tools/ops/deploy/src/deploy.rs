@@ -279,6 +279,7 @@ async fn several(context: &Context, args: &Input) -> Result<(Change, Inventory)>
             set.drop_repeated(&mut stack.notes);
         }
         stack.note_defaults(&options.flock);
+        foreign::drop_met_notes(context, stack).await;
         foreign::report_notes(stack, reporter);
     }
     change.set = set;

@@ -37,17 +37,17 @@ pub(super) struct Upload {
     /// Text files by their relative paths. One that begins with `#!` is executable.
     files: Texts,
     /// Further files, in Base64.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
     files_base64: Texts,
     /// The files or directories to deploy, as for `quelea run`. The default is the only file, or
     /// else the top directory.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     paths: Vec<String>,
     /// The variables of Compose files. The service's own are never used.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
     env: Texts,
     /// The Compose profiles to enable.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     profiles: Vec<String>,
 }
 

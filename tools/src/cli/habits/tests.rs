@@ -48,6 +48,7 @@ fn no_argument_changes_its_meaning() {
         "run -f a.yaml -f b.yaml = run a.yaml b.yaml",
         "-n exec exec web -itu root sh -- -c --help = -n exec exec web -itu root -- sh -- -c --help",
         "apply -f nginx = run ./nginx",
+        "--detailed-exitcode apply -f a.yaml = --detailed-exitcode run a.yaml",
         "-f a.yaml up -d web > run a.yaml -d",
         "-f a.yaml stop web > stop web",
         "-f a.yaml rm > rm a.yaml",

@@ -55,7 +55,8 @@ pub fn run(
             });
             let Ok(mut report) = report.lock() else { return };
             (report.games, report.steps) = (report.games + 1, report.steps + played);
-            if let Err(error) = result {
+            // An interruption also ends the commands of a step.
+            if let (Err(error), false) = (result, CANCELLED.load(Ordering::Relaxed)) {
                 eprintln!("seed {seed}, step {played}: {error:#}");
                 let kind = error.to_string().split(':').next().unwrap_or_default().to_owned();
                 report.kinds.entry(kind).or_default().push(seed);

@@ -240,6 +240,13 @@ fn is_transient(error: &std::io::Error) -> bool {
     matches!(error.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | Interrupted)
 }
 
+/// Whether a client may take one more of `max` places. Each address gets half of what the others
+/// leave, so that no machine keeps the rest from booting.
+fn has_share(taken: &BTreeSet<SocketAddrV4>, client: SocketAddrV4, max: usize) -> bool {
+    let own = taken.iter().filter(|it| it.ip() == client.ip()).count();
+    own < max.saturating_sub(taken.len())
+}
+
 async fn answer_tftp(shared: &Rc<ServerState>, port: &mut Port) -> std::io::Error {
     let mut buffer = [0; tftp::PACKET_BYTES_MAX];
     loop {
@@ -249,7 +256,7 @@ async fn answer_tftp(shared: &Rc<ServerState>, port: &mut Port) -> std::io::Erro
             Err(error) => return error,
         };
         let SocketAddr::V4(from) = from else { continue };
-        let busy = shared.sessions.borrow().len() >= TFTP_SESSIONS_MAX;
+        let busy = !has_share(&shared.sessions.borrow(), from, TFTP_SESSIONS_MAX);
         // A retransmitted request: its session retransmits on its own.
         if busy || shared.sessions.borrow().contains(&from) {
             continue;
@@ -328,6 +335,7 @@ fn emit_tftp(shared: &ServerState, from: SocketAddrV4, what: &'static str, detai
 
 async fn answer_http(shared: &Rc<ServerState>, web: &mut Web) -> std::io::Error {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let clients = Rc::new(RefCell::new(BTreeSet::new()));
     loop {
         // Acquired before `accept`, so that waiting clients use no descriptor. The semaphore is
         // never closed.
@@ -343,9 +351,15 @@ async fn answer_http(shared: &Rc<ServerState>, web: &mut Web) -> std::io::Error 
                 continue;
             }
         };
-        let shared = Rc::clone(shared);
+        let from = connection.from;
+        if !has_share(&clients.borrow(), from, CONNECTIONS_MAX) {
+            continue;
+        }
+        clients.borrow_mut().insert(from);
+        let (shared, clients) = (Rc::clone(shared), Rc::clone(&clients));
         tokio::task::spawn_local(async move {
             let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serve_one(&shared, connection)).await;
+            clients.borrow_mut().remove(&from);
             drop(permit);
         });
     }

@@ -285,3 +285,18 @@ fn a_second_server_reports_the_owner_of_the_port() {
     assert!(error.contains("udp port 67 is taken by") && error.contains(&expected), "{error}");
     running.stop().unwrap();
 }
+
+#[test]
+fn one_machine_cannot_take_all_connections() {
+    let Some(cable) = Cable::lay("fair") else { return };
+    let running = TestServer::start(&cable, None);
+    let flood = Cable::inside(&cable.client, || {
+        Vec::from_iter((0..CONNECTIONS_MAX + 8).map(|_| TcpStream::connect("10.9.0.1:7403")))
+    });
+    let _held = flood.join().unwrap();
+    let began = Instant::now();
+    let other = Cable::inside(&cable.server, || get("/missing", "").0);
+    assert_eq!(other.join().unwrap(), 404);
+    assert!(began.elapsed() < HEAD_TIMEOUT / 2);
+    running.stop().unwrap();
+}

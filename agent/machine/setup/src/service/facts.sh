@@ -43,17 +43,27 @@ if [ "$(firewall-cmd --state)" = running ]; then
     pods=$(firewall-cmd --get-zone-of-interface=mesh0) || pods=
     fact firewall "firewalld $zone $pods"
 fi 2>/dev/null
-for program in iptables ip6tables; do
-    for chain in INPUT FORWARD OUTPUT; do
-        "$program" -S "$chain" 2>/dev/null | grep -Eqv "$harmless" && fact firewall "$program $chain"
+for program in iptables ip6tables iptables-legacy ip6tables-legacy; do
+    # Listing a table of the legacy backend would create it.
+    case $program in
+    *-legacy) tables=$(grep -x 'filter\|raw' "/proc/net/${program%tables-legacy}_tables_names" 2>/dev/null)
+        "${program%-legacy}" -V 2>/dev/null | grep -q legacy && continue ;;
+    *) tables='filter raw' ;;
+    esac
+    for table in $tables; do
+        for chain in PREROUTING INPUT FORWARD OUTPUT; do
+            "$program" -t "$table" -S "$chain" 2>/dev/null | grep -Eqv "$harmless" &&
+                fact firewall "$program $chain ${table#filter}"
+        done
     done
 done
 # Without the tables of the agent and of firewalld, and the chains of iptables.
 nft list chains 2>/dev/null | awk '
     $1 == "table" { family = $2; table = $3 }
     $1 == "chain" { chain = $2 }
-    $1 == "type" && $2 == "filter" && $4 ~ /^(input|forward|output)$/ && family ~ /^(inet|ip|ip6)$/ &&
-        table !~ /^(quelea|firewalld)/ && (family == "inet" || chain != toupper($4)) {
+    $1 == "type" && $2 == "filter" && $4 ~ /^(ingress|prerouting|input|forward|output)$/ &&
+        family ~ /^(inet|ip|ip6|netdev)$/ && table !~ /^(quelea|firewalld)/ &&
+        (family == "inet" || chain != toupper($4)) {
         print "firewall=nft", $4, family, table, chain
     }'
 

@@ -93,7 +93,8 @@ impl Feed {
             stream.watcher = None;
             if (1..=setup::host::wall_ms()).contains(&stream.expires_ms) {
                 let message = "your key has expired, so this command cannot watch the change any \
-                               longer; the flock goes on with it";
+                               longer; the flock goes on with it, and `quelea ps` with a new key \
+                               shows the result";
                 return Err(failure(Code::Forbidden, message.to_owned()));
             }
             match result {

@@ -1,5 +1,6 @@
 //! Reads and converts Compose and Kubernetes files.
 
+use records::Key;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
@@ -186,6 +187,24 @@ fn restore_bytes(converted: &mut Conversion, name: &str, bytes: OsString) -> Res
         value.bytes.clone_from(&bytes);
     }
     Ok(())
+}
+
+/// Removes the advice to create a secret or config that exists.
+pub async fn drop_met_notes(context: &ops_context::context::Context, converted: &mut Conversion) {
+    for note in std::mem::take(&mut converted.notes) {
+        let command = note.text.split_once("must exist; create it with: quelea ");
+        let key = command.and_then(|(_, command)| {
+            let (kind, name) = command.split_once(" set ")?;
+            let (namespace, name) = name.split_once('/')?;
+            let key = if kind == "secret" { Key::Sealed } else { Key::Config };
+            Some(key(namespace, name).to_string())
+        });
+        let record = match key {
+            Some(key) => context.record(&key).await.ok().flatten(),
+            None => None,
+        };
+        converted.notes.extend(record.is_none_or(|it| it.is_tombstone()).then_some(note));
+    }
 }
 
 /// Reports the conversion notes, grouped by severity.

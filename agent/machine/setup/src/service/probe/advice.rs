@@ -14,7 +14,7 @@ pub enum Firewall {
         zone: String,
         has_pod_zone: bool,
     },
-    /// A built-in chain of `iptables` or `ip6tables`.
+    /// A built-in chain. `program` is a variant of `iptables`, with `-t` for a further table.
     Iptables {
         program: String,
         chain: String,
@@ -33,8 +33,11 @@ impl Firewall {
             ["firewalld", zone, ref pods @ ..] => {
                 Self::Firewalld { zone: zone.into(), has_pod_zone: !pods.is_empty() }
             }
-            [program @ ("iptables" | "ip6tables"), chain] => {
+            [program, chain] if program.starts_with("ip") => {
                 Self::Iptables { program: program.into(), chain: chain.into() }
+            }
+            [program, chain, table] if program.starts_with("ip") => {
+                Self::Iptables { program: format!("{program} -t {table}"), chain: chain.into() }
             }
             ["nft", hook, family, table, chain] => {
                 Self::Nftables { hook: hook.into(), chain: format!("{family} {table} {chain}") }
@@ -45,7 +48,7 @@ impl Firewall {
 
     fn filters(&self, is_ipv6: bool) -> bool {
         match self {
-            Self::Iptables { program, .. } => (program == "ip6tables") == is_ipv6,
+            Self::Iptables { program, .. } => program.starts_with("ip6") == is_ipv6,
             Self::Nftables { chain, .. } => {
                 !chain.starts_with(if is_ipv6 { "ip " } else { "ip6 " })
             }
@@ -129,6 +132,7 @@ impl Traffic {
         match &*hook.to_ascii_lowercase() {
             "input" => matches!(self, Self::Input | Self::Replies),
             "output" => matches!(self, Self::Output | Self::Replies),
+            "prerouting" | "ingress" => self == Self::Input,
             _ => self == Self::Forward,
         }
     }

@@ -112,3 +112,17 @@ fn firewalld_needs_a_zone_for_the_pods() {
     assert!(text("firewalld public").contains("--zone=trusted --change-interface=mesh0"));
     assert_eq!(text("firewalld public trusted"), "");
 }
+
+#[test]
+fn the_legacy_backend_and_early_chains_get_commands_too() {
+    let chains = ["iptables-legacy INPUT", "iptables PREROUTING raw", "nft ingress netdev t c"];
+    let ports = [(true, 80)].into();
+    let text = advice::advise(&hosts(1, &chains)[0], advice::Traffic::Input, &ports);
+    for command in [
+        "iptables-legacy -I INPUT -p tcp",
+        "iptables -t raw -I PREROUTING -p tcp",
+        "nft 'insert rule netdev t c tcp dport { 80 } accept'",
+    ] {
+        assert!(text.contains(command), "{text}");
+    }
+}
