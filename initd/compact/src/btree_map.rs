@@ -35,6 +35,35 @@ struct Position {
     index: usize,
 }
 
+/// Adds the first leaf, or splits a full one. Returns the new place for the entry.
+///
+/// This and [`shrink_leaf`] neither take nor drop an entry, so their code depends only on its size,
+/// and the linker merges most copies.
+#[inline(never)]
+fn add_leaf<T>(leaves: &mut Vec<Vec<T>>, at: Position) -> Position {
+    let Some(leaf) = leaves.get_mut(at.leaf) else {
+        // Many maps have one entry.
+        leaves.push(Vec::with_capacity(1));
+        return at;
+    };
+    // Keys that arrive in order leave full leaves behind.
+    let kept = if at.index == LEAF_MAX { LEAF_MAX } else { LEAF_MAX / 2 };
+    let rest = leaf.split_off(kept);
+    leaves.insert(at.leaf + 1, rest);
+    if at.index < kept { at } else { Position { leaf: at.leaf + 1, index: at.index - kept } }
+}
+
+/// Halves the capacity of a leaf, or removes it if it is empty.
+#[inline(never)]
+fn shrink_leaf<T>(leaves: &mut Vec<Vec<T>>, number: usize) {
+    let leaf = &mut leaves[number];
+    leaf.shrink_to(if leaf.is_empty() { 0 } else { leaf.capacity() / 2 });
+    if leaf.is_empty() {
+        #[expect(clippy::mem_forget, reason = "it owns no memory any more")]
+        mem::forget(leaves.remove(number));
+    }
+}
+
 impl<K, V> BTreeMap<K, V> {
     #[must_use]
     pub const fn new() -> Self {
@@ -115,22 +144,8 @@ impl<K, V> BTreeMap<K, V> {
     /// entries of one size.
     #[inline(never)]
     fn insert_at(&mut self, mut at: Position, entry: (K, V)) -> Position {
-        let new_leaf = match self.leaves.get_mut(at.leaf) {
-            // Many maps have one entry.
-            None => Some((0, Vec::with_capacity(1))),
-            Some(leaf) if leaf.len() == LEAF_MAX => {
-                // Keys that arrive in order leave full leaves behind.
-                let kept = if at.index == LEAF_MAX { LEAF_MAX } else { LEAF_MAX / 2 };
-                let next = at.leaf + 1;
-                if at.index >= kept {
-                    at = Position { leaf: next, index: at.index - kept };
-                }
-                Some((next, leaf.split_off(kept)))
-            }
-            Some(_) => None,
-        };
-        if let Some((number, leaf)) = new_leaf {
-            self.leaves.insert(number, leaf);
+        if self.leaves.get(at.leaf).is_none_or(|leaf| leaf.len() == LEAF_MAX) {
+            at = add_leaf(&mut self.leaves, at);
         }
         self.leaves[at.leaf].insert(at.index, entry);
         self.len += 1;
@@ -142,10 +157,8 @@ impl<K, V> BTreeMap<K, V> {
         let leaf = &mut self.leaves[at.leaf];
         let entry = leaf.remove(at.index);
         self.len -= 1;
-        if leaf.is_empty() {
-            self.leaves.remove(at.leaf);
-        } else if leaf.len() < leaf.capacity() / 4 {
-            leaf.shrink_to(leaf.capacity() / 2);
+        if leaf.len() <= leaf.capacity() / 4 {
+            shrink_leaf(&mut self.leaves, at.leaf);
         }
         entry
     }
