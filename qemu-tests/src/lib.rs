@@ -28,6 +28,7 @@ pub mod figures;
 pub mod firmware;
 mod host;
 mod hotplug;
+mod module;
 pub mod pace;
 pub mod qemu;
 pub mod qmp;

@@ -407,9 +407,10 @@ impl NodeRecord {
 }
 
 /// The reason codes of the conditions that report failing hardware.
-pub const HARDWARE_REASONS: [&str; 8] = [
+pub const HARDWARE_REASONS: [&str; 9] = [
     "BondDegraded",
     "DiskFailing",
+    "HardwareFault",
     "LinkFlapping",
     "MemoryErrors",
     "MirrorDegraded",

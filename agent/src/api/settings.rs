@@ -1,5 +1,6 @@
 //! The settings that this node has besides `node.toml`.
 
+use setup::settings::SYSFS;
 use std::sync::PoisonError;
 
 use axum::body::Body;
@@ -31,9 +32,11 @@ pub(super) async fn check(State(shared): State<ServerState>, body: Body) -> Answ
         let text = "its node.toml has `remote_settings = false`; edit that file instead";
         return Err(ApiError::new(ErrorCode::Conflict, text));
     }
-    let mut sysctls = new.values.keys().filter_map(|key| key.strip_prefix("sysctl."));
-    let unknown = sysctls.find(|name| !sysctl::path(name).is_file());
-    let unknown = unknown.map(|name| format!("its kernel has no sysctl {name}"));
+    let is_missing = |name: &str| !sysctl::expand(name).iter().all(|it| sysctl::path(it).is_file());
+    let of_sysfs = new.values.keys().map(String::as_str).filter(|key| key.starts_with(SYSFS));
+    let sysctls = new.values.keys().filter_map(|key| key.strip_prefix("sysctl."));
+    let unknown = sysctls.chain(of_sysfs).find(|name| is_missing(name));
+    let unknown = unknown.map(|name| format!("its kernel has no {}", sysctl::key(name)));
     if let Some(old) = inputs.targets.iter_mut().find(|old| old.target == new.target) {
         *old = new;
     }

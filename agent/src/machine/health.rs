@@ -49,6 +49,7 @@ pub(crate) struct HardwareCheck {
     /// The devices without firmware.
     lacking: Vec<(String, String)>,
     monitor: Monitor,
+    bmc: hardware::bmc::Watcher,
     reported: Vec<Condition>,
 }
 
@@ -65,8 +66,8 @@ impl Task for HardwareCheck {
 impl HardwareCheck {
     pub(crate) fn new(shared: &ServerState, boot: &Boot) -> Self {
         let (shared, state_device) = (shared.clone(), boot.state_device.clone());
-        let (turns, lacking, monitor, reported) = Default::default();
-        Self { shared, state_device, start: Instant::now(), turns, lacking, monitor, reported }
+        let (turns, lacking, monitor, bmc, reported) = Default::default();
+        Self { shared, state_device, start: Instant::now(), turns, lacking, monitor, bmc, reported }
     }
 
     async fn check(&mut self) -> Result<Next, Error> {
@@ -82,6 +83,12 @@ impl HardwareCheck {
             sample.read_parts(SYS.as_ref(), &self.state_device);
             sample.unusable = [self.lacking.clone(), initd::machine::unusable_devices()].concat();
             sample.unusable.truncate(UNUSABLE_MAX);
+            sample.lacks_watchdog = initd::machine::lacks_watchdog();
+            if Path::new("/dev/ipmi0").exists() {
+                let mut bmc = std::mem::take(&mut self.bmc);
+                let polled = crate::boxed::blocking(move || (bmc.poll(), bmc)).await;
+                (sample.bmc_faults, self.bmc) = polled.unwrap_or_default();
+            }
         }
         self.turns += 1;
         let conditions = self.monitor.judge(self.start.elapsed().as_secs(), &sample);
@@ -109,7 +116,15 @@ pub(super) fn describe(detail: &mut MachineDetail, sample: Sample) {
             disk.health = if health.warning.is_empty() { "ok".into() } else { health.warning };
         }
     }
-    detail.ports = sample.ports;
+    detail.ports = match sample.ports.is_empty() {
+        true => hardware::ports::all(SYS.as_ref(), ""),
+        false => sample.ports,
+    };
+    for Port { name, .. } in &detail.ports {
+        detail.firmware.insert(name.clone(), initd::machine::port_firmware(name));
+    }
+    detail.firmware.insert("bmc".into(), hardware::bmc::firmware().unwrap_or_default());
+    hardware::inventory::describe(detail, SYS.as_ref(), "/proc".as_ref());
 }
 
 pub(crate) fn metrics(out: &mut Exposition, machine: &MachineState) {

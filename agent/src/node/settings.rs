@@ -77,9 +77,9 @@ impl Inputs {
 
     fn merge_values(&self, values: &[(&String, &String)]) -> Result<Settings, SettingError> {
         let settings = Settings::merge(&self.file, values)?;
-        match settings.sysctls.keys().find(|name| self.file.dev && !sysctl::is_for_network(name)) {
+        match settings.sysctls.keys().find(|name| self.file.dev && !name.starts_with("net.")) {
             Some(name) => Err(SettingError::Value {
-                key: format!("sysctl.{name}"),
+                key: sysctl::key(name).replace(' ', "."),
                 reason: "a dev node shares it with your machine; set it there".into(),
             }),
             None => Ok(settings),

@@ -98,6 +98,40 @@ pub struct Selector {
     pub name: String,
     pub mac: String,
     pub driver: String,
+    /// The PCI address.
+    pub path: String,
+}
+
+/// The PCI address of a device in sysfs, or of its nearest parent that has one; else empty.
+#[must_use]
+pub fn pci_address(device: &std::path::Path) -> String {
+    let path = device.canonicalize().unwrap_or_default();
+    let is_address = |name: &&str| name.matches(':').count() == 2 && name.contains('.');
+    path.to_string_lossy().rsplit('/').find(is_address).unwrap_or_default().to_owned()
+}
+
+/// A setting of a network card, as ethtool(8) has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CardSetting {
+    /// `features`, `private-flags`, `rings`, `channels`, `fec` or `link`.
+    pub group: String,
+    /// For a feature, a pattern of the kernel's names.
+    pub name: String,
+    pub value: u32,
+}
+
+impl CardSetting {
+    #[must_use]
+    pub fn new(group: &str, name: &str, value: u32) -> Self {
+        Self { group: group.into(), name: name.into(), value }
+    }
+
+    /// Parses `GROUP VALUE NAME`.
+    fn parse(text: &str) -> Option<Self> {
+        let (group, rest) = text.split_once(' ')?;
+        let (value, name) = rest.split_once(' ')?;
+        Some(Self::new(group, name, value.parse().ok()?))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,13 +158,15 @@ pub struct Interface {
     pub accept_ra: bool,
     pub addresses: Vec<Prefix>,
     pub routes: Vec<Route>,
+    /// Empty unless it is a port.
+    pub card: Vec<CardSetting>,
 }
 
 impl Interface {
     #[must_use]
     pub fn new(id: &str, kind: Kind) -> Self {
-        let (id, (lower, addresses, routes)) = (id.to_owned(), Default::default());
-        Self { id, kind, lower, mtu: None, dhcp4: false, accept_ra: false, addresses, routes }
+        let (id, (lower, addresses, routes, card)) = (id.to_owned(), Default::default());
+        Self { id, kind, lower, mtu: None, dhcp4: false, accept_ra: false, addresses, routes, card }
     }
 
     fn take(&mut self, key: &str, value: &str) {
@@ -138,6 +174,8 @@ impl Interface {
             ("name", Kind::Ethernet(it)) => it.name = value.into(),
             ("mac", Kind::Ethernet(it)) => it.mac = value.into(),
             ("driver", Kind::Ethernet(it)) => it.driver = value.into(),
+            ("path", Kind::Ethernet(it)) => it.path = value.into(),
+            ("card", _) => self.card.extend(CardSetting::parse(value)),
             ("option", Kind::Bond { options }) => {
                 options.extend(value.split_once('=').map(|(key, it)| (key.into(), it.into())));
             }
@@ -154,9 +192,9 @@ impl Interface {
 
     fn write(&self, line: &mut dyn FnMut(&str, &dyn fmt::Display)) {
         match &self.kind {
-            Kind::Ethernet(Selector { name, mac, driver }) => {
+            Kind::Ethernet(Selector { name, mac, driver, path }) => {
                 line("ethernet", &self.id);
-                let all = [("name", name), ("mac", mac), ("driver", driver)];
+                let all = [("name", name), ("mac", mac), ("driver", driver), ("path", path)];
                 all.iter().filter(|(_, it)| !it.is_empty()).for_each(|(key, it)| line(key, it));
             }
             Kind::Bond { options } => {
@@ -167,6 +205,9 @@ impl Interface {
                 line("vlan", &self.id);
                 line("id", id);
             }
+        }
+        for CardSetting { group, name, value } in &self.card {
+            line("card", &format_args!("{group} {value} {name}"));
         }
         self.lower.iter().for_each(|it| line("lower", it));
         self.mtu.iter().for_each(|it| line("mtu", it));

@@ -59,9 +59,12 @@ pub use boot::boot;
 pub use booted::BootState;
 pub use coldplug::unusable_devices;
 pub use console::write_kernel_log;
+pub use modules::matches;
+pub use netd::ethtool::firmware_version as port_firmware;
 pub use phase::Power;
 pub use power::halt;
 pub(crate) use power::{has_shutdown_hook, kill_cgroups, sync_and_unmount};
+pub use watchdog::lacks_watchdog;
 
 /// The node's configuration file. Without it the machine is in maintenance.
 pub const NODE_CONFIG: &str = "/etc/quelea/node.toml";

@@ -148,7 +148,7 @@ fn module_name(path: &str) -> String {
 
 /// fnmatch(3) as modprobe uses it: `*`, `?`, `[a-z]`. Linear in practice: one backtrack point.
 #[must_use]
-pub(crate) fn matches(pattern: &str, text: &str) -> bool {
+pub fn matches(pattern: &str, text: &str) -> bool {
     let (p, t) = (pattern.as_bytes(), text.as_bytes());
     let (mut pi, mut ti) = (0, 0);
     let mut star: Option<(usize, usize)> = None;

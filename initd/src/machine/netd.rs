@@ -10,8 +10,10 @@
 //! servers and labels apply until its lease ends. The others get only their address. With settings,
 //! the primary is their `flock`.
 
+mod cards;
 mod clock;
 mod devices;
+pub(super) mod ethtool;
 mod facts;
 mod layout;
 mod links;
@@ -198,6 +200,7 @@ impl Netd {
     fn scan(&mut self, now: u64) {
         let again = if self.watch.fd().is_none() { SCAN_US } else { RESCAN_US };
         let ports = self.watch.scan(!self.configuration.has_devices());
+        self.tune_new_ports(&ports);
         self.lldp.follow(&ports);
         if self.configuration.has_other_ports(&ports) {
             self.settings.retry();

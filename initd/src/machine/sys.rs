@@ -186,3 +186,21 @@ pub(super) fn ext4_resize(root: impl AsFd, blocks: u64) -> Result<(), Errno> {
         libc::ioctl(root.as_fd().as_raw_fd(), EXT4_IOC_RESIZE_FS as libc::Ioctl, &raw const blocks)
     }))
 }
+
+/// Sends an ethtool command to a network device (linux/ethtool.h). The command is the first word.
+/// `words` must have room for its answer, which [`super::netd`]'s `ethtool` module ensures.
+pub(super) fn ethtool(device: &str, words: &mut [u32; ETHTOOL_WORDS]) -> Result<(), Errno> {
+    let socket = socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+    // SAFETY: ifreq is plain data, all zero is a valid value of it.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    let name = request.ifr_name.iter_mut().take(libc::IFNAMSIZ - 1);
+    name.zip(device.bytes()).for_each(|(to, byte)| *to = libc::c_char::from_ne_bytes([byte]));
+    request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
+    // SAFETY: the request points to `words`, which outlive the call and are larger than the answer.
+    done(libc::c_long::from(unsafe {
+        libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL as libc::Ioctl, &raw mut request)
+    }))
+}
+
+/// Room for the largest answer that is requested: 255 names of 32 bytes.
+pub(super) const ETHTOOL_WORDS: usize = 2048;

@@ -116,6 +116,13 @@ impl Watchdog {
     }
 }
 
+/// Whether the machine has no watchdog, although its kernel command line wants one.
+#[must_use]
+pub fn lacks_watchdog() -> bool {
+    !DEVICES.iter().any(|path| Path::new(path).exists())
+        && super::cmdline::Cmdline::parse(&read("/proc/cmdline")).watchdog != WatchdogMode::Off
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -546,6 +546,16 @@ pub const ALL: &[Scenario] = &[
         "an NVMe warning, a missing driver, the firmware's console, module parameters, and the watchdogs of board and BMC",
     ),
     full(
+        "server_cards",
+        servers::cards::run,
+        "ethtool reads back each card setting; a wrong FEC cuts the link and is reverted; sysfs values",
+    ),
+    full(
+        "server_bmc",
+        servers::bmc::run,
+        "a fan and a memory fault of ipmi_sim raise alerts, which clear; a missing watchdog is reported",
+    ),
+    full(
         "debian_servers",
         debian::servers,
         "three Debian 13 servers: up, upgrades, reboots, faults, small MTUs, Docker, purge",

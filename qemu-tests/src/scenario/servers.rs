@@ -1,11 +1,15 @@
 //! What real servers have: bonds and VLANs, routed addresses, switches, and hardware that fails.
 
 pub(super) mod addresses;
+pub(super) mod bmc;
 pub(super) mod bond;
+pub(super) mod cards;
 pub(super) mod hardware;
 pub(super) mod lldp;
 
-use anyhow::{Result, ensure};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
 use images::cpio::Archive;
 
 use super::operator::*;
@@ -31,6 +35,13 @@ fn busybox() -> Result<Archive> {
     files.file_from("bin/busybox", 0o755, "/usr/bin/busybox".as_ref())?;
     files.symlink("usr/bin/sh", "/bin/busybox")?;
     Ok(files)
+}
+
+/// The kernel and the initramfs of the rack set, with the test's own programs. It is built in `out`.
+fn rack_image(env: &crate::Env, out: &Path) -> Result<(PathBuf, Vec<u8>)> {
+    super::rack::build(env, out, images::BuildOptions::default())?;
+    let own = env.node.clone().context("no quelead")?;
+    Ok((out.join("vmlinuz"), [std::fs::read(out.join("initramfs.cpio"))?, own].concat()))
 }
 
 /// The start of a machine's entry in `rack.toml`.

@@ -25,6 +25,14 @@ pub enum NodeAction {
         #[arg(value_name = "NODE")]
         target: String,
     },
+    /// List the hardware of nodes
+    ///
+    /// `-o wide` adds CPU models, firmware versions and PCI cards; `-o json` has each disk and port.
+    Inventory {
+        /// Select nodes by their labels (rack=r3)
+        #[arg(short = 'l', long, value_name = "LABELS", value_parser = crate::text::selector)]
+        selector: Option<Selector>,
+    },
     /// Set or remove node labels
     Label {
         #[command(flatten)]
@@ -46,8 +54,8 @@ pub enum NodeAction {
     },
     /// Change grants, capacity, log level, registry proxy or sysctls of nodes
     ///
-    /// The keys are those of node.toml with dots, and sysctl.NAME. They apply at once, and also to
-    /// nodes that match later. Running pods keep what they were granted.
+    /// The keys are those of node.toml with dots, sysctl.NAME and sysfs.PATH. They apply at once,
+    /// and also to nodes that match later. Running pods keep what they were granted.
     ///
     /// Example: quelea node set n1 grants.devices.kvm=/dev/kvm grants.host_paths+=/srv/media
     Set {

@@ -154,6 +154,9 @@ async fn run_node(context: &Context, format: Format, action: NodeAction) -> Resu
             repeat(watch.watch, format, || node::ls(context, format, selector.as_ref())).await
         }
         N::Inspect { target } => node::show(context, format, &target).await,
+        N::Inventory { selector } => {
+            super::inventory::run(context, format, selector.as_ref()).await
+        }
         N::Label { nodes, labels } => {
             maintenance::label(context, format, &nodes, &labels, false).await
         }

@@ -15,6 +15,7 @@ mod flock;
 mod habits;
 mod image;
 mod ingress;
+mod inventory;
 mod list;
 mod machines;
 mod monitor;

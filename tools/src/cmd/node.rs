@@ -118,6 +118,7 @@ pub(super) async fn show(context: &Context, format: Format, name: &str) -> Resul
     line("machine", format!("{} {}", detail.vendor, detail.model).trim());
     line("serial", &detail.serial);
     line("bmc", &detail.bmc);
+    line("firmware", &super::inventory::firmware(&detail));
     detail.ports.iter().for_each(|it| line("port", &output::node::port(it)));
     for (slot, image) in &detail.slots {
         let default = if *slot == detail.default_slot { ", default" } else { "" };

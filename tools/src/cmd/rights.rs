@@ -123,6 +123,7 @@ fn need_for_node(action: &NodeAction) -> Access {
         N::Drain(_) | N::Reboot(_) | N::Poweroff(_) | N::Retry { .. } => NODE,
         N::Upgrade(_) | N::Install(_) | N::Disk(_) | N::Pool(_) | N::Set { .. } => NODE,
         N::Ls { .. } | N::Inspect { .. } | N::Strangers(_) | N::Invite(_) => Access::Nothing,
+        N::Inventory { .. } => READ_ALL,
         N::Adopt(_) | N::Unlock(_) | N::Init { .. } | N::Rm(_) | N::Forget { .. } => {
             Access::Nothing
         }

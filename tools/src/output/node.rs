@@ -54,6 +54,7 @@ pub fn port(port: &client::types::Port) -> String {
     parts.extend(
         (!port.switch.is_empty()).then(|| format!("to {} port {}", port.switch, port.switch_port)),
     );
+    parts.extend((!port.pci.is_empty()).then(|| format!("at {}", port.pci)));
     parts.join(", ")
 }
 

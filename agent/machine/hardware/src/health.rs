@@ -19,6 +19,8 @@ pub const REASONS: &[ConditionReason] = &[
     ConditionReason::LinkFlapping,
     ConditionReason::BondDegraded,
     ConditionReason::DriverMissing,
+    ConditionReason::HardwareFault,
+    ConditionReason::WatchdogMissing,
 ];
 /// A port flaps if it loses its link this often within [`FLAP_WINDOW_S`].
 const FLAPS_MIN: u64 = 5;
@@ -41,6 +43,8 @@ pub struct Sample {
     degraded_bonds: Vec<(String, String)>,
     /// Devices without a driver or firmware, each with the reason.
     pub unusable: Vec<(String, String)>,
+    pub bmc_faults: Vec<crate::bmc::Fault>,
+    pub lacks_watchdog: bool,
 }
 
 impl Sample {
@@ -128,6 +132,10 @@ impl Monitor {
         all.extend(lasting.map(|(bond, cause)| Condition::BondDegraded { bond, cause }));
         let unusable = sample.unusable.iter().cloned();
         all.extend(unusable.map(|(device, cause)| Condition::DriverMissing { device, cause }));
+        for crate::bmc::Fault { part, sensor, state } in sample.bmc_faults.iter().cloned() {
+            all.push(Condition::HardwareFault { part: part.into(), sensor, state: state.into() });
+        }
+        all.extend(sample.lacks_watchdog.then_some(Condition::WatchdogMissing {}));
         all
     }
 }

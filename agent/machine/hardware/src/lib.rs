@@ -6,6 +6,7 @@
 pub mod bmc;
 pub mod disk;
 mod health;
+pub mod inventory;
 pub mod ports;
 pub mod sensors;
 mod sys;

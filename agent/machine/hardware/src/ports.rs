@@ -18,6 +18,7 @@ pub fn all(sys: &Path, lldp: &str) -> Vec<Port> {
         Port {
             mac: if own.is_empty() { text(&dir, "address") } else { own },
             driver: target(&dir, "device/driver"),
+            pci: abi::network::pci_address(&dir.join("device")),
             up: number(&dir, "carrier") == Some(1),
             speed_mbit: number(&dir, "speed").unwrap_or(0),
             mtu: number(&dir, "mtu").unwrap_or(0),

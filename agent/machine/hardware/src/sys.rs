@@ -1,4 +1,4 @@
-//! The ioctls of NVMe, SCSI and IPMI. Each sends one fixed kind of query.
+//! The ioctls of NVMe, SCSI and IPMI. They only send queries.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -109,26 +109,30 @@ struct IpmiResponse {
     message: IpmiMessage,
 }
 
-/// Get LAN Configuration Parameters (IPMI 2.0, 23.2). The answer begins with its completion code.
-pub(crate) fn ipmi_lan_parameter(bmc: &File, channel: u8, parameter: u8) -> io::Result<Vec<u8>> {
+/// Sends a request to the BMC. The answer begins with its completion code.
+pub(crate) fn ipmi(
+    bmc: &File,
+    [function, lun, command]: [u8; 3],
+    body: &[u8],
+) -> io::Result<Vec<u8>> {
     const IPMICTL_SEND_COMMAND: u32 = 0x8028_690d;
     const IPMICTL_RECEIVE_MSG_TRUNC: u32 = 0xc030_690b;
     // The system interface, and the BMC's channel there.
-    let mut address = [0x0c, 0x0f, 0, 0, 0, 0, 0, 0, 0, 0];
+    let mut address = [0x0c, 0x0f | u32::from(lun) << 16, 0, 0, 0, 0, 0, 0, 0, 0];
     let mut data = [0; 32];
-    data[..2].copy_from_slice(&[channel, parameter]);
+    let len = data.iter_mut().zip(body).map(|(to, from)| *to = *from).count() as u16;
     let (address_at, data_at) = (&raw mut address, data.as_mut_ptr());
     let message = |address_len, data_len| IpmiMessage {
         address: address_at,
         address_len,
         id: 0,
-        function: 0x0c,
-        command: 2,
+        function,
+        command,
         data_len,
         data: data_at,
     };
     // SAFETY: the message points to `address` and `data`, which are longer than it says.
-    unsafe { call(bmc, IPMICTL_SEND_COMMAND, &mut message(8, 4)) }?;
+    unsafe { call(bmc, IPMICTL_SEND_COMMAND, &mut message(8, len)) }?;
     let timeout = Timespec { tv_sec: (TIMEOUT_MS / 1000).into(), tv_nsec: 0 };
     poll(&mut [PollFd::new(bmc, PollFlags::IN)], Some(&timeout))?;
     let mut response = IpmiResponse { kind: 0, message: message(40, 32) };

@@ -1,6 +1,6 @@
 //! Node settings from `quelea node set` and `rack.toml`, laid over `node.toml`. No IO.
 //!
-//! A setting is a dotted key of `node.toml` with a TOML value, or `sysctl.NAME`.
+//! A setting is a dotted key of `node.toml` with a TOML value, `sysctl.NAME` or `sysfs.PATH`.
 
 use compact::BTreeMap;
 use toml::{Table, Value};
@@ -41,6 +41,8 @@ const KEYS: [(&str, Shape); 17] = [
     ("registry.no_proxy", Shape::List),
     ("tiebreakers", Shape::List),
 ];
+/// The prefix of the keys of files in `/sys`.
+pub const SYSFS: &str = "sysfs.";
 /// The kernel does not let these change back.
 const ONE_WAY_SYSCTLS: [&str; 2] = ["kernel.modules_disabled", "kernel.kexec_load_disabled"];
 
@@ -50,7 +52,8 @@ const ONE_WAY_SYSCTLS: [&str; 2] = ["kernel.modules_disabled", "kernel.kexec_loa
 pub enum SettingError {
     /// The key is unknown, or only `node.toml` can have it.
     #[error(
-        "no node setting {0}: use {keys}, sysctl.NAME, or grants[.namespace.NAME] followed by \
+        "no node setting {0}: use {keys}, sysctl.NAME, sysfs.PATH (below block, bus, class, devices, \
+         kernel.mm or module), or grants[.namespace.NAME] followed by \
          .host_access, .host_paths, .host_tools, .devices.NAME, .interfaces.NAME or .seccomp.NAME",
         keys = KEYS.map(|(key, _)| key).join(", ")
     )]
@@ -83,6 +86,12 @@ pub fn shape(key: &str) -> Result<Shape, SettingError> {
         ["grants", "namespace", _, rest @ ..] | ["grants", rest @ ..] => of_grant(rest),
         ["sysctl", rest @ ..] => {
             (rest.len() > 1 && rest.iter().all(is_sysctl_part)).then_some(Shape::Text)
+        }
+        // Elsewhere a write suspends the machine, or changes its firmware or its cgroups.
+        ["sysfs", "kernel", "mm", rest @ ..]
+        | ["sysfs", "block" | "bus" | "class" | "devices" | "module", rest @ ..] => {
+            let is_part = |part: &&str| is_sysctl_part(&&*part.replace(['*', ':'], "a"));
+            (!rest.is_empty() && rest.iter().all(is_part)).then_some(Shape::Text)
         }
         _ => KEYS.iter().find(|(own, _)| *own == key).map(|(_, shape)| *shape),
     };
@@ -164,7 +173,7 @@ pub fn check(values: &Values) -> Result<(), SettingError> {
 pub struct Settings {
     /// `node.toml` with the settings in it.
     pub file: NodeFile,
-    /// By name, such as `vm.swappiness`.
+    /// By name, such as `vm.swappiness`. The values of sysfs are among them, by their whole keys.
     pub sysctls: BTreeMap<String, String>,
 }
 
@@ -178,7 +187,8 @@ impl Settings {
             let invalid =
                 |reason: &str| SettingError::Value { key: (*key).clone(), reason: reason.into() };
             let value: Value = text.parse().map_err(|_| invalid("it is not TOML"))?;
-            let Some(name) = key.strip_prefix("sysctl.") else {
+            let of_sysfs = key.starts_with(SYSFS).then_some(key.as_str());
+            let Some(name) = key.strip_prefix("sysctl.").or(of_sysfs) else {
                 insert(&mut table, key, value, shape);
                 continue;
             };
@@ -274,6 +284,18 @@ mod tests {
         ] {
             let error = check(&values(text)).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn sysfs_keys_stay_among_the_settings_of_devices() {
+        for key in
+            ["sysfs.block.sd*.queue.scheduler", "sysfs.bus.pci.devices.0000:3b:00/1.sriov_numvfs"]
+        {
+            assert_eq!(shape(key).unwrap(), Shape::Text, "{key}");
+        }
+        for key in ["sysfs.power.state", "sysfs.block.//.//.etc", "sysfs.kernel.x", "sysfs.block"] {
+            assert!(shape(key).is_err(), "{key}");
         }
     }
 }

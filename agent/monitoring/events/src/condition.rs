@@ -109,6 +109,13 @@ Condition, ConditionReason, Impact;
     /// A sensor is within 5 °C of its critical limit. Clears when it has cooled by 3 °C.
     TemperatureHigh: Failure { sensor: String, limit: u64 }
         = "{sensor} has reached {limit} °C; check the fans and the airflow";
+    /// The BMC reports a fault of a fan, a power supply, a drive, the memory or a temperature.
+    /// Clears with its sensor; a logged memory error clears after a day, or with the BMC's log.
+    HardwareFault: Failure { part: String, sensor: String, state: String }
+        = "the BMC reports a {part} fault: {sensor}, {state}; check or replace that part";
+    /// A machine that boots Quelea has no watchdog, and `quelea.watchdog` is not `off`.
+    WatchdogMissing: Limitation {}
+        = "the machine has no watchdog, and stays down if it hangs; enable one in its firmware";
     /// A port has lost its link five times in ten minutes. Clears when that has stopped.
     LinkFlapping: Failure { port: String }
         = "the port {port} keeps losing its link; check its cable and transceiver";

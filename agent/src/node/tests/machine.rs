@@ -333,6 +333,7 @@ fn the_scheduler_knows_the_conditions_of_sick_hardware_by_their_names() {
     let reasons = [
         Reason::BondDegraded,
         Reason::DiskFailing,
+        Reason::HardwareFault,
         Reason::LinkFlapping,
         Reason::MemoryErrors,
         Reason::MirrorDegraded,

@@ -36,7 +36,8 @@ pub(super) fn resolve(
     free.stable_sort_by_key(|port| Some(port.mac) != boot_port);
     let boot_port = free.first().map(|port| port.index);
     let no_port = |id: &str| {
-        let all = ports.iter().map(|it| format!("{} ({}, {})", it.name, mac(it), it.driver));
+        let all =
+            ports.iter().map(|it| format!("{} ({}, {}, {})", it.name, mac(it), it.driver, it.pci));
         let all = Vec::from_iter(all).join(", ");
         NoPort { id: id.into(), ports: if all.is_empty() { "none".into() } else { all } }
     };
@@ -89,8 +90,11 @@ fn selects(selector: &Selector, port: &Link, boot_port: Option<u32>) -> bool {
     let fits = |pattern: &str, text: &str| pattern.is_empty() || matches(pattern, text);
     match selector {
         _ if *selector == Selector::default() => Some(port.index) == boot_port,
-        Selector { name, mac: pattern, driver } => {
-            fits(name, &port.name) && fits(pattern, &mac(port)) && fits(driver, &port.driver)
+        Selector { name, mac: pattern, driver, path } => {
+            fits(name, &port.name)
+                && fits(pattern, &mac(port))
+                && fits(driver, &port.driver)
+                && fits(path, &port.pci)
         }
     }
 }
@@ -115,6 +119,7 @@ mod tests {
             index: u32::from(n) + 2,
             mac: [2, 0, 0, 0, 0, n],
             driver: driver.into(),
+            pci: format!("0000:3b:00.{n}"),
             ..Link::default()
         };
         let ports = [(0, "igb"), (1, "ice"), (2, "ice")].map(port);
@@ -149,5 +154,10 @@ mod tests {
         assert_eq!(kept(&with("vlan=v\nid=2\nlower=bond0\naddress=10.0.0.1/8")), [true, true]);
         assert_eq!(kept(&with("vlan=v\nid=3\nlower=bond0")), [true, false]);
         assert_eq!(kept(&with("option=mode=802.3ad\nvlan=v\nid=2\nlower=bond0")), [false, false]);
+    }
+
+    #[test]
+    fn a_port_is_found_by_its_pci_address() {
+        assert_eq!(devices("ethernet=a\npath=0000:3b:*.1", true).unwrap()[0].name, "eth1");
     }
 }

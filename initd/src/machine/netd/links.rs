@@ -21,6 +21,7 @@ pub(super) struct Link {
     pub(super) mac: [u8; 6],
     /// Empty unless it is a port.
     pub(super) driver: String,
+    pub(super) pci: String,
     pub(super) carrier: bool,
 }
 
@@ -45,6 +46,7 @@ pub(super) fn by_name(name: &str) -> Option<Link> {
         index: read("ifindex").trim().parse().ok()?,
         mac: mac("bonding_slave/perm_hwaddr").or_else(|| mac("address"))?,
         driver: driver.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        pci: abi::network::pci_address(&dir.join("device")),
         // Unreadable (EINVAL) while the device is down.
         carrier: read("carrier").trim() == "1",
     })

@@ -7,7 +7,7 @@ use abi::network::{Kind, Network};
 use super::super::{console::log, dhcp::Lease};
 use super::layout::{self, Device};
 use super::links::{self, Link};
-use super::{Netd, devices, given, settings};
+use super::{Netd, cards, devices, given, settings};
 
 /// The settings in effect.
 #[derive(Default)]
@@ -21,6 +21,8 @@ pub(super) struct Configuration {
     pub(super) since_us: u64,
     /// The indexes of the ports at that time, if the settings select among them.
     ports: Option<Vec<u32>>,
+    /// The indexes of the ports that have got their card's settings.
+    tuned: Vec<u32>,
     is_first: bool,
 }
 
@@ -80,15 +82,33 @@ impl Netd {
         let error = match layout::resolve(&network, &ports, boot_port, is_trial) {
             Err(error) => error.to_string(),
             Ok(new) => match self.switch(network, new, &ports) {
-                Ok(()) => return self.settings.applied(),
+                Ok(()) => match self.tune(&ports) {
+                    Ok(()) => return self.settings.applied(),
+                    Err(error) if is_trial => error.to_string(),
+                    // A card that has been replaced must not cost the machine its network.
+                    Err(error) => return self.settings.partly_applied(&error.to_string()),
+                },
                 Err(error) => error.to_string(),
             },
         };
         // After a trial the previous settings follow at once, and keep what has not changed.
         if !is_trial {
             let _ = self.switch(Network::default(), Vec::new(), &ports);
+            let _ = self.tune(&ports);
         }
         self.settings.failed(&error);
+    }
+
+    fn tune(&mut self, ports: &[Link]) -> Result<(), cards::CardError> {
+        self.configuration.tuned = indexes(ports);
+        cards::apply(ports, &self.configuration.devices)
+    }
+
+    /// Gives the default settings to the cards of drivers that have loaded late.
+    pub(super) fn tune_new_ports(&mut self, ports: &[Link]) {
+        if self.configuration.tuned != indexes(ports) {
+            let _ = self.tune(ports);
+        }
     }
 
     fn switch(&mut self, network: Network, new: Vec<Device>, ports: &[Link]) -> crate::Result<()> {

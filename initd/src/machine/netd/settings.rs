@@ -104,6 +104,13 @@ impl Settings {
         }
     }
 
+    /// Reports what is missing, and keeps the rest.
+    pub(super) fn partly_applied(&self, why: &str) {
+        self.applied();
+        log!("net: {why}");
+        let _ = replace(&run(ERROR_FILE), &format!("{why}; the other settings apply"));
+    }
+
     /// Reports why, and ends a trial.
     pub(super) fn failed(&mut self, why: &str) {
         let mut error = format!("{why}; the node uses its boot port");

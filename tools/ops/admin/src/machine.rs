@@ -2,6 +2,7 @@
 
 pub mod encryption;
 pub mod install;
+pub mod inventory;
 pub mod pools;
 pub mod rack;
 pub mod rescue;

@@ -13,11 +13,21 @@ pub struct MachineDetail {
     pub serial: String,
     /// The IPv4 address of the BMC; empty if unknown.
     pub bmc: String,
+    /// Versions by `bios`, `bmc`, and the names of disks and ports.
+    pub firmware: BTreeMap<String, String>,
+    /// The processors' model; empty if the kernel names none.
+    pub cpu: String,
+    /// Of all processors.
+    pub cpu_threads: u64,
+    /// What the kernel can use, which is a little less than is installed.
+    pub memory_bytes: u64,
+    /// Network, storage and graphics controllers by PCI address, as `KIND VENDOR:DEVICE DRIVER`.
+    pub cards: BTreeMap<String, String>,
     pub disks: Vec<Disk>,
     /// Its state disk is encrypted, and so are new pools.
     pub encrypted: bool,
     pub pools: Vec<Pool>,
-    /// Empty unless Quelea boots the machine.
+    /// Their switches are known only if Quelea boots the machine.
     pub ports: Vec<Port>,
     /// The image in each boot slot, as `BUILD (KERNEL)`; empty unless the node is installed.
     pub slots: BTreeMap<String, String>,
@@ -96,6 +106,8 @@ pub struct Port {
     pub name: String,
     pub mac: String,
     pub driver: String,
+    /// Its PCI address; empty if it has none.
+    pub pci: String,
     /// It has a link.
     pub up: bool,
     /// 0 if unknown.

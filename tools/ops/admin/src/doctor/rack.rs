@@ -14,7 +14,9 @@ use ops_deploy::list;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The check that shows a condition, by its reason.
-const CHECKS: [(&str, &str); 8] = [
+const CHECKS: [(&str, &str); 10] = [
+    ("HardwareFault", "bmc"),
+    ("WatchdogMissing", "watchdog"),
     ("BondDegraded", "bond"),
     ("LinkFlapping", "link"),
     ("NetworkSettingsFailed", "network"),

@@ -145,7 +145,9 @@ impl Change<'_> {
     fn has_caused(&self, node: &str, error: &str) -> bool {
         // The network's sysctls are reverted together.
         let concerns = |key: &str| {
-            key.starts_with("sysctl.net.") || error.contains(key.trim_start_matches("sysctl."))
+            key.starts_with("sysctl.net.")
+                || key.starts_with("sysfs.")
+                || error.contains(key.trim_start_matches("sysctl."))
         };
         let is_old = self.faults.get(node).is_some_and(|old| old.contains(error));
         !error.is_empty() && (!is_old || self.keys().any(concerns))

@@ -1,6 +1,7 @@
 //! The table `network` of `rack.toml`, with the keys of netplan. A machine's table is laid over
 //! that of `[defaults]`, key by key.
 
+mod card;
 mod check;
 #[cfg(test)]
 mod tests;
@@ -59,6 +60,7 @@ struct Entry {
     addresses: Option<Vec<Text>>,
     routes: Option<Vec<RouteEntry>>,
     nameservers: Option<Nameservers>,
+    ethtool: Option<card::Ethtool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -67,6 +69,7 @@ struct Match {
     name: Option<Text>,
     macaddress: Option<Text>,
     driver: Option<Text>,
+    path: Option<Text>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -181,6 +184,10 @@ impl Entry {
             addresses: self.addresses.or(under.addresses),
             routes: self.routes.or(under.routes),
             nameservers: self.nameservers.or(under.nameservers),
+            ethtool: match (self.ethtool, under.ethtool) {
+                (Some(own), Some(under)) => Some(own.over(under)),
+                (own, under) => own.or(under),
+            },
         }
     }
 
@@ -192,6 +199,7 @@ impl Entry {
     fn check_keys(&self, id: &Text, section: &str) -> Result<(), Mistake> {
         let keys = [
             ("match", "ethernets", self.selector.is_some()),
+            ("ethtool", "ethernets", self.ethtool.is_some()),
             ("interfaces", "bonds", self.interfaces.is_some()),
             ("parameters", "bonds", self.parameters.is_some()),
             ("id", "vlans", self.id.is_some()),
@@ -207,7 +215,7 @@ impl Entry {
 
     fn ethernet(&self, id: &Text) -> Result<Kind, Mistake> {
         self.check_keys(id, "ethernets")?;
-        let Match { name, macaddress, driver } = self.selector.clone().unwrap_or_default();
+        let Match { name, macaddress, driver, path } = self.selector.clone().unwrap_or_default();
         let pattern = |text: &Option<Text>| match text {
             Some(it)
                 if it.get_ref().is_empty()
@@ -225,7 +233,10 @@ impl Entry {
                 .map_err(|_| mistake(mac, format!("{:?} is not a MAC address", mac.get_ref())))?;
         }
         let mac = pattern(&macaddress)?.to_ascii_lowercase().replace('-', ":");
-        let mut selector = Selector { name: pattern(&name)?, mac, driver: pattern(&driver)? };
+        // As udev's ID_PATH, or as lspci prints it.
+        let path = pattern(&path)?.trim_start_matches("pci-").to_ascii_lowercase();
+        let path = if path.matches(':').count() == 1 { format!("*:{path}") } else { path };
+        let mut selector = Selector { name: pattern(&name)?, mac, driver: pattern(&driver)?, path };
         if selector == Selector::default() && id.get_ref() != BOOT {
             selector.name.clone_from(id.get_ref());
         }
@@ -296,6 +307,7 @@ impl Entry {
             accept_ra: self.accept_ra.unwrap_or(dhcp4 || !addresses.is_empty()),
             routes: self.routes.iter().flatten().map(route).collect::<Result<_, _>>()?,
             addresses,
+            card: self.ethtool.as_ref().map_or(Ok(Vec::new()), card::Ethtool::settings)?,
             ..Interface::new(id.get_ref(), kind)
         })
     }

@@ -39,6 +39,10 @@ fn unlisted_machines_still_boot_if_the_defaults_are_incomplete() {
 fn mistakes_are_named_with_their_line() {
     let cases = [
         ("vlans.public.id = 5000", "must be 1 to 4094, not 5000"),
+        ("ethernets.ports.ethtool.rings.rx = 'large'", "invalid rings.rx = \"large\""),
+        ("ethernets.ports.ethtool.features.tso = 'off'", "(true or false)"),
+        ("ethernets.ports.ethtool.fec = 'on'", "baser or llrs"),
+        ("bonds.bond0.ethtool.speed = 1000", "which is a key of ethernets"),
         ("vlans.public.mtu = 9216", "`mtu` 9216 of public is above the 9000 of bond0"),
         ("vlans.v = { id = 2, link = 'boot', mtu = 9000 }", "above the 1500 of boot"),
         ("vlans.public.link = 'bnod0'", "there is no interface bnod0"),
@@ -86,4 +90,17 @@ fn a_switch_gives_the_rack_of_its_closest_pattern() {
     assert_eq!(racks, ["a1", "spare", "Core--B-"]);
     assert_eq!(Rack::default().switches.rack_of("tor"), None);
     assert!(Rack::parse("[switches]\n'a*b' = 'a'").unwrap_err().to_string().contains("at its end"));
+}
+
+#[test]
+fn a_machine_adds_to_the_card_settings_of_the_defaults() {
+    let card = "ethernets.ports = { match.path = '3B:00.*', ethtool = { rings = { rx = 512, tx = 256 }, \
+                features.tso = false, fec = 'rs' } }";
+    let text = DEFAULTS.replace("ethernets.ports.match.driver = \"ice\"", card)
+        + "ethernets.ports.ethtool = { rings.rx = 4096, speed = 25000 }";
+    let network = Rack::parse(&text).unwrap().settings_of("n1", &[]).unwrap().network;
+    let expected = "path=*:3b:00.*\ncard=features 0 tx-tcp*-segmentation\ncard=fec 8 mode\n\
+                    card=rings 4096 rx\ncard=rings 256 tx\ncard=link 25000 speed\n";
+    assert!(network.to_text().contains(expected), "{}", network.to_text());
+    assert_eq!(abi::network::Network::parse(&network.to_text()), network);
 }
