@@ -3,15 +3,15 @@
 
 use crate::{
     BootDir, Error, Extra, Initramfs, Kernel, Part, Result, Set, Uki,
-    bootdir::{self, FIRMWARE, FSCK, IPXE, MANIFEST, Manifest, UKI, sha256},
+    bootdir::{self, ADDITIONS, FIRMWARE, FSCK, IPXE, MANIFEST, Manifest, UKI, sha256},
     deb::{self, Apt},
-    firmware,
+    firmware::Sources,
     image::{FACTS, put},
-    medium, roots,
+    iso, medium, roots,
 };
 use abi::{Arch, EfiNames};
 use compact::BTreeMap;
-use netboot::ipxe;
+use netboot::{additions::Loss, ipxe};
 use serde::Serialize;
 use std::{
     path::{Path, PathBuf},
@@ -37,6 +37,7 @@ fn source(arch: Arch, name: &str) -> (String, String) {
 /// The usage text of a `quelead` that can be installed and fetches its keys over TLS has this.
 const CAN_INSTALL: &str = "quelead install DIR";
 const MEDIUM: &str = "usb.img";
+const ISO: &str = "boot.iso";
 
 /// How a boot directory differs from the default.
 #[derive(Debug, Clone, Default)]
@@ -47,7 +48,15 @@ pub struct BuildOptions {
     pub firmware_dir: Option<PathBuf>,
     /// A disk image for a USB stick.
     pub medium: bool,
+    /// An ISO for a virtual CD drive.
+    pub iso: bool,
     pub parts: Vec<Part>,
+    /// Further modules of the kernel, which machines load at boot.
+    pub modules: Vec<String>,
+    /// Directories like `/` with further files, firmware, and modules built out of tree.
+    pub added_dirs: Vec<PathBuf>,
+    /// The image may replace one whose additions it lacks.
+    pub drops_additions: bool,
     /// Leaves out the modules of network and replicated volumes.
     pub no_network_storage: bool,
     pub signing: Option<SigningKey>,
@@ -63,8 +72,7 @@ pub struct SigningKey {
 #[derive(Debug, Clone)]
 pub struct Build {
     pub set: Set,
-    /// A kernel package: a `.deb`, or a directory into which one was unpacked. `None`: Debian's, by
-    /// apt.
+    /// The packages of a kernel, as [`Kernel::of_packages`] takes them. `None`: Debian's, by apt.
     pub kernel: Option<PathBuf>,
     pub quelead: PathBuf,
     /// Where unpacked packages are kept.
@@ -91,9 +99,10 @@ pub struct BuildReport {
     pub cmdline: String,
     /// Names the contents, as nodes report it.
     pub build: String,
-    /// What the directory lacks, or has in an older version,
-    /// because a package could not be downloaded.
+    /// What the directory lacks, or has in an older version.
     pub warnings: Vec<String>,
+    /// What was added to the image: `module NAME`, `file PATH` and `flag --NAME`.
+    pub additions: Vec<String>,
     /// The number of modules, including dependencies.
     pub modules: usize,
     /// Their bytes.
@@ -129,9 +138,7 @@ impl Build {
     /// # Errors
     /// As [`Kernel::fetch`] and [`Initramfs::build`]; [`Error::Io`].
     pub fn run(&self) -> Result<BuildReport> {
-        if self.options.signing.is_some() && self.set.strips_modules() {
-            return Err(Error::UnsignedModules);
-        }
+        self.check_options()?;
         let arch = Arch::of_elf(&read(&self.quelead)?);
         let apt =
             Apt::new(arch.ok_or_else(|| Error::NoProgram(self.quelead.clone()))?, &self.cache);
@@ -150,8 +157,13 @@ impl Build {
         if self.options.parts.contains(&Part::Encryption) {
             crate::part::add_encryption_programs(&mut image.archive, &apt)?;
         }
+        let additions = self.additions(&image);
+        let dropped = self.check_previous(&additions)?;
+        if !additions.is_empty() {
+            image.archive.file(ADDITIONS, 0o644, additions.join("\n") + "\n")?;
+        }
         std::fs::create_dir_all(&self.out).map_err(Error::io("create", &self.out))?;
-        let (mut dir, warnings) = self.gather(&apt, &kernel, &image)?;
+        let (mut dir, warnings) = self.gather(&apt, &kernel, &image, additions)?;
         let manifest = &mut dir.manifest;
         let quelead = image.archive.get(crate::image::QUELEAD).unwrap_or_default();
         if String::from_utf8_lossy(quelead).contains(CAN_INSTALL) {
@@ -176,20 +188,17 @@ impl Build {
         put(&self.out.join(MANIFEST), dir.manifest.to_text().as_bytes())?;
         let mut sizes: BTreeMap<String, u64> =
             files.iter().map(|(name, it)| ((*name).to_owned(), it.len() as u64)).collect();
-        if self.options.medium {
-            let path = self.out.join(MEDIUM);
-            medium::write(&BootDir::open(&self.out)?, &path)?;
-            sizes.insert(MEDIUM.into(), path.metadata().map_err(Error::io("stat", &path))?.len());
-        }
+        sizes.extend(self.write_media()?);
         let bundle = image.archive.get(roots::BUNDLE).unwrap_or_default();
-        let Manifest { set, release, cmdline, build, sha256, .. } = dir.manifest;
+        let Manifest { set, release, cmdline, build, additions, sha256, .. } = dir.manifest;
         Ok(BuildReport {
             set,
             arch: kernel.arch.name(),
             release,
             cmdline,
             build,
-            warnings: [apt.warnings(), warnings].concat(),
+            warnings: [apt.warnings(), warnings, dropped].concat(),
+            additions,
             modules: image.closure.modules.len(),
             modules_bytes: image.module_bytes,
             quelead_bytes: image.quelead_bytes,
@@ -200,6 +209,60 @@ impl Build {
         })
     }
 
+    /// Finds what would fail only after the slow steps, or on a machine.
+    fn check_options(&self) -> Result<()> {
+        if self.options.signing.is_some() && self.set.strips_modules() {
+            return Err(Error::UnsignedModules);
+        }
+        if self.options.iso {
+            iso::check(&self.cmdline)?;
+        }
+        // Each build would contain the one before it.
+        let real = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path));
+        let out = real(&self.out).map_err(Error::io("find", &self.out))?;
+        let has_out = |dir: &&PathBuf| real(dir).is_ok_and(|dir| out.starts_with(dir));
+        let what = "it contains the directory of --out; move one of them";
+        let dir = self.options.added_dirs.iter().find(has_out);
+        dir.map_or(Ok(()), |dir| Err(Error::BadAddition { path: dir.clone(), what }))
+    }
+
+    /// The entries of [`Manifest::additions`].
+    fn additions(&self, image: &Initramfs) -> Vec<String> {
+        let flags = [
+            ("--kernel", self.kernel.is_some()),
+            ("--firmware-dir", self.options.firmware_dir.is_some()),
+        ];
+        let flags = flags.into_iter().filter(|it| it.1).map(|(flag, _)| flag.to_owned());
+        let parts = self.options.parts.iter().map(|part| format!("--with {}", part.name()));
+        image.additions.entries().chain(flags.chain(parts).map(netboot::additions::flag)).collect()
+    }
+
+    /// Compares with the image that the directory has, and returns warnings.
+    fn check_previous(&self, additions: &[String]) -> Result<Vec<String>> {
+        let previous = std::fs::read(self.out.join(MANIFEST)).and_then(|it| Manifest::parse(&it));
+        let Loss { contents, flags } = Loss::of(&previous.unwrap_or_default().additions, additions);
+        match contents {
+            _ if self.options.drops_additions => Ok(Vec::new()),
+            Some(lost) => Err(Error::DropsAdditions { lost }),
+            None => Ok(Vec::from_iter(
+                flags.map(|flags| format!("been built without {flags}, unlike the one before it")),
+            )),
+        }
+    }
+
+    /// Writes the images for USB and CD drives that are asked for, and returns their sizes.
+    fn write_media(&self) -> Result<Vec<(String, u64)>> {
+        type Write = fn(&BootDir, &Path) -> Result<()>;
+        let media: [(&str, bool, Write); 2] =
+            [(MEDIUM, self.options.medium, medium::write), (ISO, self.options.iso, iso::write)];
+        let write = |(name, _, write): (&str, bool, Write)| {
+            let path = self.out.join(name);
+            write(&BootDir::open(&self.out)?, &path)?;
+            Ok((name.to_owned(), path.metadata().map_err(Error::io("stat", &path))?.len()))
+        };
+        media.into_iter().filter(|it| it.1).map(write).collect()
+    }
+
     /// All files but the initramfs and those made of it. What only some machines need is left out
     /// with a warning if apt fails, so that a build without a network still boots the others.
     fn gather(
@@ -207,6 +270,7 @@ impl Build {
         apt: &Apt,
         kernel: &Kernel,
         image: &Initramfs,
+        additions: Vec<String>,
     ) -> Result<(BootDir, Vec<String>)> {
         let manifest = Manifest {
             set: self.set.name().into(),
@@ -215,6 +279,8 @@ impl Build {
             cmdline: bootdir::join(self.set.cmdline(kernel.arch), &self.cmdline),
             signed: self.options.signing.is_some(),
             parts: self.options.parts.iter().map(|part| part.name().to_owned()).collect(),
+            additions,
+            drops_additions: self.options.drops_additions,
             ..Manifest::default()
         };
         let mut files = BTreeMap::from([("vmlinuz", read(&kernel.vmlinuz)?)]);
@@ -233,14 +299,45 @@ impl Build {
                 Err(error) => warnings.push(format!("no {name}, which disks need: {error}")),
             }
         }
-        if self.options.firmware {
-            match firmware::Sources::fetch(self.options.firmware_dir.as_deref(), apt) {
-                Ok(sources) => drop(files.insert(FIRMWARE, sources.archive(&image.closure)?)),
-                Err(error) => warnings.push(format!("no firmware and no microcode: {error}")),
-            }
+        files.extend(self.firmware(apt, image, &mut warnings)?.map(|bytes| (FIRMWARE, bytes)));
+        if manifest.signed {
+            warnings.extend(image.additions.unsigned_modules().map(|name| {
+                format!("the unsigned module {name}, which Secure Boot refuses; sign it")
+            }));
         }
         let files = files.into_iter().map(|(name, bytes)| (name, bytes.into())).collect();
         Ok((BootDir { manifest, files }, warnings))
+    }
+
+    /// The firmware archive, if the image has one. A missing file is an error only with the
+    /// default drivers and kernel: others list many files that Debian's packages lack.
+    fn firmware(
+        &self,
+        apt: &Apt,
+        image: &Initramfs,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Vec<u8>>> {
+        let own = self.options.firmware_dir.as_deref();
+        let fetched = self.options.firmware.then(|| Sources::fetch(own, apt, &image.closure));
+        let sources = fetched.transpose().unwrap_or_else(|error| {
+            warnings.push(format!("no firmware and no microcode: {error}"));
+            None
+        });
+        let is_added = |module| image.additions.modules().any(|it| it == module);
+        let is_default = self.kernel.is_none() && image.additions.modules().next().is_none();
+        for (module, files) in sources.as_ref().unwrap_or(&Sources(Vec::new())).missing(image) {
+            let (count, file) = (files.len(), files.first().copied().unwrap_or_default());
+            if sources.is_some() && is_default {
+                return Err(Error::NoFirmware { module: module.into(), file: file.into() });
+            }
+            if sources.is_some() || is_added(module) {
+                warnings.push(format!(
+                    "the driver {module} without {count} of its firmware files, such as {file}; \
+                     if a device needs one, put it into DIR/lib/firmware and give --add DIR"
+                ));
+            }
+        }
+        sources.map(|sources| sources.archive(image)).transpose()
     }
 
     /// Signs an EFI program with `sbsign`, if there is a key.
@@ -260,8 +357,7 @@ impl Build {
     fn kernel(&self, apt: &Apt) -> Result<Kernel> {
         match &self.kernel {
             None => Kernel::fetch(self.set.flavour(), apt),
-            Some(path) if path.is_dir() => Kernel::open(path),
-            Some(path) => Kernel::open(&deb::unpack(path, &self.cache)?),
+            Some(path) => Kernel::of_packages(path, &self.cache),
         }
     }
 }

@@ -184,17 +184,19 @@ fn extract(staging: &Path) -> Result<PathBuf> {
     Ok(root)
 }
 
-/// A package file, unpacked into the cache anew.
+/// Package files, unpacked anew into one directory of the cache.
 ///
 /// # Errors
 /// [`Error::Tool`] when dpkg-deb fails, [`Error::Io`].
-pub fn unpack(deb: &Path, cache: &Path) -> Result<PathBuf> {
-    let name = deb.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+pub fn unpack(debs: &[PathBuf], cache: &Path) -> Result<PathBuf> {
+    let name = debs.first().and_then(|deb| deb.file_name()).unwrap_or_default().to_string_lossy();
     // The prefix keeps an operator's package from being mistaken for Debian's newest kernel.
     let root = cache.join(format!("file-{name}"));
     fstree::remove(&root).map_err(Error::io("remove", &root))?;
     std::fs::create_dir_all(&root).map_err(Error::io("create", &root))?;
-    run(Command::new("dpkg-deb").arg("-x").arg(deb).arg(&root))?;
+    for deb in debs {
+        run(Command::new("dpkg-deb").arg("-x").arg(deb).arg(&root))?;
+    }
     Ok(root)
 }
 

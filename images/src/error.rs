@@ -29,6 +29,40 @@ pub enum Error {
     /// A set or a module names a module that this kernel neither has nor builds in.
     #[error("module {module}, needed by {needed_by}, is not in this kernel")]
     NoModule { module: String, needed_by: String },
+    /// `--module` names a module that this kernel neither has nor builds in.
+    #[error(
+        "--module {module}: Linux {release} has no such module; check its name, use the rack set, \
+         which has the most drivers, or build it out of tree and give its directory with --add"
+    )]
+    UnknownModule { module: String, release: String },
+    /// A module built out of tree depends on one that is nowhere.
+    #[error(
+        "--add: {} needs the module {needs}, which this kernel lacks; add its .ko file too",
+        path.display()
+    )]
+    NoDependency { path: PathBuf, needs: String },
+    /// The vermagic of a module built out of tree is not the kernel's, which would refuse it.
+    #[error(
+        "--add: {} is built for the kernel `{module}`, but the image has `{kernel}`; build it \
+         again with that kernel's headers, or choose its kernel with --kernel",
+        path.display()
+    )]
+    OtherKernel { path: PathBuf, module: String, kernel: String },
+    /// A directory of `--add`, or a file in it, cannot go into an image.
+    #[error("--add: {}: {what}", path.display())]
+    BadAddition { path: PathBuf, what: &'static str },
+    /// The image that is in the directory has additions that the new one would lack.
+    #[error(
+        "the image in this directory has {lost}, which the new one would lack; repeat its \
+         --module and --add flags, or give --drop-additions"
+    )]
+    DropsAdditions { lost: String },
+    /// A program that writes the ISO is not installed.
+    #[error("--iso needs the program {0}; run `apt-get install xorriso mtools`")]
+    NoIsoProgram(&'static str),
+    /// The boot directory cannot become an ISO.
+    #[error("cannot write the ISO: {0}")]
+    Iso(&'static str),
     /// A finished image lacks something a module in it depends on.
     #[error("boot image is incomplete: kernel module {module} needs {needs}, which is missing")]
     Incomplete { module: String, needs: String },

@@ -2,12 +2,13 @@
 
 use crate::{
     Error, Result,
+    additions::Additions,
     bootdir::sha256,
     build::BuildOptions,
     cpio::Archive,
     kernel::Kernel,
     modinfo,
-    modules::{Closure, Tree},
+    modules::{Closure, Tree, Want},
     roots,
     set::{ALWAYS, NETWORK_STORAGE, Set},
     vmlinux,
@@ -49,6 +50,7 @@ pub struct Initramfs {
     pub module_bytes: u64,
     /// Bytes of quelead.
     pub quelead_bytes: u64,
+    pub(crate) additions: Additions,
 }
 
 /// Files written by [`Initramfs::write`].
@@ -79,7 +81,7 @@ impl Initramfs {
         Self::with_modules_of(&BuildOptions::default(), set, kernel, quelead, extra)
     }
 
-    /// As [`Self::build`], with the modules that the options ask for.
+    /// As [`Self::build`], with the modules and files that the options ask for.
     pub fn with_modules_of(
         options: &BuildOptions,
         set: Set,
@@ -87,30 +89,26 @@ impl Initramfs {
         quelead: &Path,
         extra: &[Extra],
     ) -> Result<Self> {
-        let (tree, mut wants) = (Tree::open(&kernel.modules)?, set.wants(kernel.arch));
+        let additions = Additions::read(options)?;
+        let (mut tree, mut wants) = (Tree::open(&kernel.modules)?, set.wants(kernel.arch));
+        additions.extend(&mut tree, &kernel.release)?;
+        wants.extend(additions.modules().map(Want::Module));
         if !options.no_network_storage {
             wants.extend_from_slice(NETWORK_STORAGE);
         }
         options.parts.iter().for_each(|part| wants.extend_from_slice(part.modules()));
         let mut closure = tree.closure(&wants)?;
         let at_boot = tree.closure(&set.wants_at_boot(kernel.arch))?;
-        let mut archive = Archive::new();
-        for dir in ["dev", "proc", "sys", "run", "etc/quelea", "var/lib/quelea", "root"] {
-            archive.dir(dir, 0o755)?;
-        }
-        archive.dir("root", 0o700)?.dir("tmp", 0o1777)?;
-        // Without it a kernel that lost its built-in archive gives PID 1 no stdio.
-        archive.char_dev("dev/console", 0o600, 5, 1)?;
-        archive.file_from(QUELEAD, 0o755, quelead)?;
-        for name in PERSONALITIES {
-            archive.symlink(name, &format!("/{QUELEAD}"))?;
-        }
+        let mut archive = skeleton(quelead)?;
         let dir = format!("lib/modules/{}", kernel.release);
         let mut module_bytes = 0;
         for (name, module) in &mut closure.modules {
             let source = tree.file(module);
             // The others would take 6 MB of memory on machines that never load them.
-            let bytes = if set.strips_modules() && at_boot.modules.contains_key(name) {
+            let bytes = if additions.is_out_of_tree(name) {
+                // The kernel's decoder refuses what xz(1) writes by default.
+                modinfo::unpacked(&source)?
+            } else if set.strips_modules() && at_boot.modules.contains_key(name) {
                 module.path.truncate(module.path.trim_end_matches(".xz").len());
                 modinfo::without_signature(modinfo::unpacked(&source)?)
             } else {
@@ -120,19 +118,23 @@ impl Initramfs {
             archive.file(&format!("{dir}/{}", module.path), 0o644, bytes)?;
         }
         let builtin = kernel.modules.join("modules.builtin");
+        let loaded = ALWAYS.into_iter().map(str::to_owned);
+        let loaded = Vec::from_iter(loaded.chain(additions.modules().map(str::to_owned)));
         archive
             .file(&format!("{dir}/modules.dep"), 0o644, closure.modules_dep())?
             .file(&format!("{dir}/modules.alias"), 0o644, closure.modules_alias())?
             .file(&format!("{dir}/modules.softdep"), 0o644, closure.modules_softdep())?
+            .file(&format!("{dir}/modules.absent"), 0o644, tree.modules_absent(&closure)?)?
             .file_from(&format!("{dir}/modules.builtin"), 0o644, &builtin)?
-            .file("etc/modules-load.d/quelea.conf", 0o644, ALWAYS.join("\n") + "\n")?
+            .file("etc/modules-load.d/quelea.conf", 0o644, loaded.join("\n") + "\n")?
             .file(FACTS, 0o644, facts(set, kernel)?)?;
         for Extra { path, mode, source } in extra {
             archive.file_from(path, *mode, source)?;
         }
+        additions.add_files(&mut archive)?;
         let quelead_bytes = archive.get(QUELEAD).map_or(0, |b| b.len() as u64);
         let release = kernel.release.clone();
-        let made = Self { set, release, archive, closure, module_bytes, quelead_bytes };
+        let made = Self { set, release, archive, closure, module_bytes, quelead_bytes, additions };
         made.verify()?;
         Ok(made)
     }
@@ -207,6 +209,22 @@ impl Initramfs {
         }
         Ok(product)
     }
+}
+
+/// The mount points, and `quelead` under all its names.
+fn skeleton(quelead: &Path) -> Result<Archive> {
+    let mut archive = Archive::new();
+    for dir in ["dev", "proc", "sys", "run", "etc/quelea", "var/lib/quelea", "root"] {
+        archive.dir(dir, 0o755)?;
+    }
+    archive.dir("root", 0o700)?.dir("tmp", 0o1777)?;
+    // Without it a kernel that lost its built-in archive gives PID 1 no stdio.
+    archive.char_dev("dev/console", 0o600, 5, 1)?;
+    archive.file_from(QUELEAD, 0o755, quelead)?;
+    for name in PERSONALITIES {
+        archive.symlink(name, &format!("/{QUELEAD}"))?;
+    }
+    Ok(archive)
 }
 
 /// The image's description for PID 1. `floor_s`, the kernel's build time, is a lower bound for the

@@ -1,12 +1,20 @@
 //! Debian's kernel package as a source: taken by name with apt, unpacked with dpkg-deb into a
 //! cache.
 
-use crate::{Error, Result, deb::Apt};
+use crate::{
+    Error, Result,
+    deb::{self, Apt},
+};
 use abi::Arch;
 use std::{
     io::Read as _,
     path::{Path, PathBuf},
 };
+
+/// Debian's newer kernels come in several packages, and `linux-image-*` only depends on them.
+const INCOMPLETE: &str = "the kernel, its modules or modules.builtin are missing; for a split \
+    kernel, give a directory with the .deb files of linux-base-VERSION, linux-binary-VERSION and \
+    linux-modules-VERSION";
 
 /// Which of Debian's builds of the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,27 +110,57 @@ impl Kernel {
         newest.map(|(_, path)| Self::open(&path)).transpose()
     }
 
-    /// Finds kernel and modules in an unpacked package (`dpkg-deb -x`).
+    /// An operator's kernel: a `.deb`, a directory with the `.deb` files of one kernel, or a
+    /// directory into which those were unpacked.
+    ///
+    /// # Errors
+    /// As [`Self::open`] and [`deb::unpack`].
+    pub fn of_packages(path: &Path, cache: &Path) -> Result<Self> {
+        let mut debs = vec![path.to_owned()];
+        if path.metadata().map_err(Error::io("read", path))?.is_dir() {
+            let entries = std::fs::read_dir(path).map_err(Error::io("list", path))?;
+            debs = entries.flatten().map(|entry| entry.path()).collect();
+            debs.retain(|file| file.extension().is_some_and(|it| it == "deb"));
+            debs.sort();
+            if debs.is_empty()
+                || ["boot", "usr/lib/modules"].iter().any(|it| path.join(it).is_dir())
+            {
+                return Self::open(path);
+            }
+        }
+        // The operator knows the packages, and not their place in the cache.
+        Self::open(&deb::unpack(&debs, cache)?).map_err(|error| match error {
+            Error::BadKernel { what, .. } => Error::BadKernel { path: path.into(), what },
+            other => other,
+        })
+    }
+
+    /// Finds kernel and modules in unpacked packages (`dpkg-deb -x`).
     ///
     /// # Errors
     /// [`Error::BadKernel`] when there is not exactly one of each.
     pub fn open(root: &Path) -> Result<Self> {
         let bad = |what| Error::BadKernel { path: root.into(), what };
-        let only = |dir: PathBuf, prefix: &str| {
-            let mut found = std::fs::read_dir(dir).ok()?.filter_map(|entry| {
+        let only = |dirs: &[&str], prefix: &str| {
+            let entries = dirs.iter().filter_map(|dir| std::fs::read_dir(root.join(dir)).ok());
+            let mut found = entries.take(1).flatten().filter_map(|entry| {
                 let path = entry.ok()?.path();
                 path.file_name()?.to_str()?.starts_with(prefix).then_some(path)
             });
-            let first = found.next()?;
-            found.next().is_none().then_some(first)
+            match (found.next(), found.next()) {
+                (first, None) => Ok(first),
+                _ => Err(bad("there are several kernels; keep the packages of only one")),
+            }
         };
-        let vmlinuz = only(root.join("boot"), "vmlinuz-")
-            .ok_or_else(|| bad("the package must contain exactly one vmlinuz"))?;
         // bookworm has /lib, trixie /usr/lib.
-        let modules = ["lib/modules", "usr/lib/modules"]
-            .into_iter()
-            .find_map(|dir| only(root.join(dir), ""))
-            .ok_or_else(|| bad("the package must contain exactly one module directory"))?;
+        let modules = only(&["lib/modules", "usr/lib/modules"], "")?;
+        let modules = modules.ok_or_else(|| bad(INCOMPLETE))?;
+        // Split packages have the kernel beside its modules.
+        let vmlinuz = only(&["boot"], "vmlinuz-")?.unwrap_or_else(|| modules.join("vmlinuz"));
+        let parts = [&vmlinuz, &modules.join("kernel"), &modules.join("modules.builtin")];
+        if !parts.iter().all(|part| part.exists()) {
+            return Err(bad(INCOMPLETE));
+        }
         let release = modules
             .file_name()
             .and_then(|name| name.to_str())
@@ -171,6 +209,47 @@ mod tests {
             Flavour::Generic.image_in(Arch::Amd64, &depends("linux-image-6.1.0-59-amd64")),
             None
         );
+    }
+
+    /// Builds a package with one file of a kernel's module directory.
+    fn split_package(dir: &Path, name: &str, release: &str, file: &str, bytes: &[u8]) {
+        let root = dir.with_file_name(format!("{name}-{release}"));
+        let control = format!(
+            "Package: {name}\nVersion: 1\nArchitecture: all\nMaintainer: x\nDescription: x\n"
+        );
+        let file = format!("usr/lib/modules/{release}/{file}");
+        for (path, bytes) in [("DEBIAN/control", control.as_bytes()), (&file, bytes)] {
+            std::fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+            std::fs::write(root.join(path), bytes).unwrap();
+        }
+        let mut dpkg = std::process::Command::new("dpkg-deb");
+        dpkg.args(["--nocheck", "-b"]).arg(root).arg(dir.join(format!("{name}-{release}.deb")));
+        deb::run(&mut dpkg).unwrap();
+    }
+
+    #[test]
+    fn a_split_kernel_needs_all_packages_of_one_release() {
+        let top = scratch::temp_dir("split-kernel");
+        let (debs, cache) = (top.join("debs"), top.join("cache"));
+        std::fs::create_dir_all(&debs).unwrap();
+        let error = |path: &Path| Kernel::of_packages(path, &cache).unwrap_err().to_string();
+        let mut image = [0; 1024];
+        image[0x202..0x206].copy_from_slice(b"HdrS");
+        split_package(&debs, "linux-binary", "7.3", "vmlinuz", &image);
+        split_package(&debs, "linux-modules", "7.3", "kernel/a.ko", b"");
+        for path in [debs.join("linux-binary-7.3.deb"), debs.clone()] {
+            let error = error(&path);
+            assert!(error.contains("linux-base-VERSION") && error.contains("/debs"), "{error}");
+        }
+
+        split_package(&debs, "linux-base", "7.3", "modules.builtin", b"");
+        let kernel = Kernel::of_packages(&debs, &cache).unwrap();
+        assert_eq!((kernel.release.as_str(), kernel.arch), ("7.3", Arch::Amd64));
+        assert_eq!(kernel.vmlinuz, kernel.modules.join("vmlinuz"));
+
+        split_package(&debs, "linux-binary", "7.2", "vmlinuz", &image);
+        assert!(error(&debs).contains("several kernels"), "{}", error(&debs));
+        std::fs::remove_dir_all(top).unwrap();
     }
 
     #[test]

@@ -13,14 +13,17 @@
 //! - An image that lacks something a module in it depends on is not written.
 //! - Modules come from the package: as shipped (`.ko.xz`) for racks; decompressed and unsigned for
 //!   virtual machines, whose whole initramfs is compressed at once.
+//! - An operator's additions replace no file of the image, and a rebuild drops none unasked.
 //!
 //! Refused: kernels that are not from a Debian package, and modules packed by other means than xz.
 
+mod additions;
 pub mod build;
 pub mod deb;
 mod error;
 pub mod firmware;
 pub mod image;
+mod iso;
 pub mod kernel;
 mod medium;
 pub mod modinfo;

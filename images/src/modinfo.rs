@@ -3,13 +3,20 @@
 use crate::{Error, Result};
 use std::{io::Read, path::Path};
 
-/// Largest module read, uncompressed. The biggest in Debian's 6.12 (amdgpu) has 28 MiB; more is
-/// refused.
-pub const MODULE_BYTES_MAX: u64 = 64 << 20;
+/// Largest module read, uncompressed; more is refused. The biggest in Debian's 6.12 (amdgpu) has
+/// 28 MiB, and vendors' GPU drivers have several times that.
+pub const MODULE_BYTES_MAX: u64 = 200 << 20;
+
+/// The end of a signed module.
+pub(crate) const SIGNATURE_MAGIC: &[u8] = b"~Module signature appended~\n";
 
 /// The parts of `.modinfo` that decide what must be loaded with a module, and when.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ModInfo {
+    /// Its name in the kernel, which need not be that of its file.
+    pub name: String,
+    /// The release and configuration of the kernel that it was built for.
+    pub vermagic: String,
     /// Modules whose symbols it uses (`depends=`); they must be loaded before.
     pub depends: Vec<String>,
     /// Modules that should be there before (`softdep=pre: …`), found by name at run time.
@@ -46,6 +53,8 @@ impl ModInfo {
                 "depends" => info.depends.extend(
                     value.split(',').map(str::trim).filter(|s| !s.is_empty()).map(canonical),
                 ),
+                "name" => info.name = canonical(value),
+                "vermagic" => info.vermagic = value.trim().to_owned(),
                 "alias" => info.aliases.push(value.to_owned()),
                 "firmware" => info.firmware.push(value.to_owned()),
                 "softdep" => {
@@ -92,10 +101,9 @@ pub fn unpacked(path: &Path) -> Result<Vec<u8>> {
 /// is left as it is.
 #[must_use]
 pub fn without_signature(mut module: Vec<u8>) -> Vec<u8> {
-    const MAGIC: &[u8] = b"~Module signature appended~\n";
     // Kinds and lengths in front of it; the last four bytes are the signature's length, big endian.
     const HEAD_BYTES: usize = 12;
-    let Some(rest) = module.strip_suffix(MAGIC) else { return module };
+    let Some(rest) = module.strip_suffix(SIGNATURE_MAGIC) else { return module };
     let length = rest.last_chunk::<4>().map(|bytes| u32::from_be_bytes(*bytes) as usize);
     let end = length.and_then(|length| rest.len().checked_sub(HEAD_BYTES)?.checked_sub(length));
     module.truncate(end.unwrap_or(module.len()));

@@ -24,12 +24,25 @@ const DEPTH_MAX: usize = 12;
 const SERVICE_DIRS: [&str; 4] =
     ["kernel/crypto/", "kernel/lib/", "kernel/arch/x86/crypto/", "kernel/arch/arm64/crypto/"];
 
+/// Directories with the drivers of the devices that a node reports as `DriverMissing`.
+const DRIVER_DIRS: [&str; 7] = [
+    "kernel/drivers/ata/",
+    "kernel/drivers/block/",
+    "kernel/drivers/infiniband/hw/",
+    "kernel/drivers/message/",
+    "kernel/drivers/net/ethernet/",
+    "kernel/drivers/scsi/",
+    "kernel/drivers/usb/host/",
+];
+
 /// All modules of one kernel.
 #[derive(Debug)]
 pub struct Tree {
     dir: PathBuf,
     /// Canonical name → path relative to the module directory.
     files: BTreeMap<String, String>,
+    /// The files of modules built out of tree, by their paths in `files`.
+    out_of_tree: BTreeMap<String, PathBuf>,
     builtin: BTreeSet<String>,
     /// Aliases of what is built in, such as `crc32c`.
     builtin_aliases: BTreeSet<String>,
@@ -37,11 +50,13 @@ pub struct Tree {
 
 /// What a set asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Want {
+pub enum Want<'a> {
     /// One module by name. Missing and not built in is an error.
-    Module(&'static str),
+    Module(&'a str),
+    /// One module by name, if the kernel has it.
+    Optional(&'a str),
     /// Every module below a directory of `kernel/`. A directory that is not there adds nothing.
-    Dir(&'static str),
+    Dir(&'a str),
 }
 
 /// One module of an image.
@@ -83,7 +98,54 @@ impl Tree {
             .filter_map(|s| std::str::from_utf8(s).ok()?.split_once(".alias="))
             .map(|(_, alias)| alias.to_owned())
             .collect();
-        Ok(Self { dir: dir.into(), files, builtin, builtin_aliases })
+        Ok(Self { dir: dir.into(), files, out_of_tree: BTreeMap::new(), builtin, builtin_aliases })
+    }
+
+    /// Whether the kernel has a module of this canonical name, built in or not.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.files.contains_key(name) || self.builtin.contains(name)
+    }
+
+    /// Adds a module that was built out of tree. It replaces the kernel's module of its name.
+    ///
+    /// # Errors
+    /// [`Error::OtherKernel`], [`Error::BadAddition`]; as [`ModInfo::of_file`].
+    pub(crate) fn insert(&mut self, file: &Path, info: &ModInfo) -> Result<()> {
+        // The kernel's own modules all have the same.
+        if let Some(own) = self.files.values().find(|path| path.starts_with("kernel/")) {
+            let kernel = ModInfo::of_file(&self.dir.join(own))?.vermagic;
+            if info.vermagic != kernel {
+                let module = info.vermagic.clone();
+                return Err(Error::OtherKernel { path: file.into(), module, kernel });
+            }
+        }
+        if self.builtin.contains(&info.name) {
+            let what = "a module of this name is built into the kernel, and cannot be replaced; \
+                        remove the file";
+            return Err(Error::BadAddition { path: file.into(), what });
+        }
+        let path = format!("updates/{}.ko", info.name);
+        self.files.insert(info.name.clone(), path.clone());
+        self.out_of_tree.insert(path, file.into());
+        Ok(())
+    }
+
+    /// `modules.absent`: the PCI aliases of the drivers that an image leaves out, written as in
+    /// `modules.alias`. With it, a machine can name the module that it lacks.
+    ///
+    /// # Errors
+    /// As [`ModInfo::of_file`].
+    pub(crate) fn modules_absent(&self, image: &Closure) -> Result<String> {
+        let mut out = String::new();
+        for (name, path) in &self.files {
+            if !image.has(name) && DRIVER_DIRS.iter().any(|dir| path.starts_with(dir)) {
+                let aliases = ModInfo::of_file(&self.dir.join(path))?.aliases;
+                for alias in aliases.iter().filter(|alias| alias.starts_with("pci:")) {
+                    let _ = writeln!(out, "alias {alias} {name}");
+                }
+            }
+        }
+        Ok(out)
     }
 
     /// The modules `wants` name, with everything they depend on, softly too.
@@ -94,7 +156,8 @@ impl Tree {
         let mut todo: Vec<(String, String)> = Vec::new();
         for want in wants {
             match want {
-                Want::Module(name) => {
+                Want::Optional(name) if !self.has(&canonical(name)) => {}
+                Want::Module(name) | Want::Optional(name) => {
                     todo.push((canonical(name), "the selected module set".into()))
                 }
                 Want::Dir(dir) => {
@@ -115,7 +178,7 @@ impl Tree {
             let Some(path) = self.files.get(&name) else {
                 return Err(Error::NoModule { module: name, needed_by });
             };
-            let mut info = ModInfo::of_file(&self.dir.join(path))?;
+            let mut info = ModInfo::of_file(&self.source(path))?;
             for soft in [&mut info.soft_pre, &mut info.soft_post] {
                 *soft = self.resolve(soft, &mut services)?;
             }
@@ -165,7 +228,11 @@ impl Tree {
     /// The file of a module.
     #[must_use]
     pub fn file(&self, module: &Module) -> PathBuf {
-        self.dir.join(&module.path)
+        self.source(&module.path)
+    }
+
+    fn source(&self, path: &str) -> PathBuf {
+        self.out_of_tree.get(path).cloned().unwrap_or_else(|| self.dir.join(path))
     }
 }
 

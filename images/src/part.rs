@@ -28,7 +28,7 @@ impl Part {
         }
     }
 
-    pub(crate) fn modules(self) -> &'static [Want] {
+    pub(crate) fn modules(self) -> &'static [Want<'static>] {
         match self {
             Self::Encryption => &[Module("algif_skcipher")],
             Self::Iscsi => &[Module("iscsi_tcp")],

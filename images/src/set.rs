@@ -13,7 +13,7 @@ pub enum Set {
     Rack,
 }
 
-use Want::{Dir, Module};
+use Want::{Dir, Module, Optional};
 
 /// The modules that every node needs for pods, loaded at boot in this order. `quota_v2` must be
 /// loaded before a disk with quotas is mounted. The `nft` modules serve the agent's firewall
@@ -90,7 +90,8 @@ pub(crate) const NETWORK_STORAGE: &[Want] = &[
     Module("gcm"),
     Module("ccm"),
     Module("ctr"),
-    Module("ghash_generic"),
+    // Newer kernels have it as a library, which `gcm` depends on.
+    Optional("ghash_generic"),
     Module("rbd"),
     Module("drbd"),
 ];
@@ -143,9 +144,9 @@ const RACK: &[Want] = &[
 
 /// What differs between architectures.
 struct OfArch {
-    base: &'static [Want],
-    on_demand: &'static [Want],
-    rack: &'static [Want],
+    base: &'static [Want<'static>],
+    on_demand: &'static [Want<'static>],
+    rack: &'static [Want<'static>],
 }
 
 const AMD64: OfArch = OfArch {
@@ -171,6 +172,25 @@ const AMD64: OfArch = OfArch {
         Module("amd64_edac"),
         Module("coretemp"),
         Module("k10temp"),
+        // The cards and controllers of used servers. An operator's own kernel may lack them.
+        Optional("qlcnic"),
+        Optional("netxen_nic"),
+        Optional("bna"),
+        Optional("sfc_siena"),
+        Optional("sfc_falcon"),
+        Optional("cxgb3"),
+        Optional("arcmsr"),
+        Optional("3w_9xxx"),
+        Optional("3w_sas"),
+        Optional("pm80xx"),
+        Optional("mvsas"),
+        Optional("pata_atiixp"),
+        // A BMC's virtual keyboard is often a USB 1.1 device.
+        Optional("uhci_hcd"),
+        Optional("ohci_pci"),
+        // `/dev/kvm`, which is built into the kernels for arm64.
+        Optional("kvm_intel"),
+        Optional("kvm_amd"),
     ],
 };
 
@@ -238,13 +258,13 @@ impl Set {
 
     /// The modules that the set includes.
     #[must_use]
-    pub fn wants(self, arch: Arch) -> Vec<Want> {
+    pub fn wants(self, arch: Arch) -> Vec<Want<'static>> {
         [&self.wants_at_boot(arch), ON_DEMAND, of_arch(arch).on_demand].concat()
     }
 
     /// Those of them that a machine may load at boot.
     #[must_use]
-    pub fn wants_at_boot(self, arch: Arch) -> Vec<Want> {
+    pub fn wants_at_boot(self, arch: Arch) -> Vec<Want<'static>> {
         let OfArch { base, rack, .. } = of_arch(arch);
         match self {
             Self::Qemu => [BASE, base].concat(),

@@ -4,12 +4,12 @@ use abi::Arch;
 use images::{Initramfs, Kernel, Set, deb::Apt, firmware::Sources};
 use std::path::{Path, PathBuf};
 
-fn cache() -> PathBuf {
+pub(crate) fn cache() -> PathBuf {
     // target/<profile-triple>/… → target/kernels, shared by everything that builds images.
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("../kernels")
 }
 
-fn kernel(test: &str, set: Set) -> Option<Kernel> {
+pub(crate) fn kernel(test: &str, set: Set) -> Option<Kernel> {
     match Kernel::fetch(set.flavour(), &Apt::new(Arch::HOST, &cache())) {
         Ok(kernel) => Some(kernel),
         Err(why) => {
@@ -87,6 +87,14 @@ fn rack_set_has_its_soft_dependencies() {
     for name in MACHINE.iter().chain(&["iTCO_wdt", "ipmi_watchdog", "hpwdt", "sp5100_tco"]) {
         assert!(image.closure.has(name), "{name} is missing");
     }
+    for name in ["qlcnic", "netxen_nic", "sfc_siena", "uhci_hcd", "kvm_intel", "kvm_amd"] {
+        assert!(image.closure.has(name), "{name} is missing");
+    }
+    // A machine can name the drivers that are left out.
+    let absent = image.archive.get(&format!("lib/modules/{}/modules.absent", image.release));
+    let absent = String::from_utf8_lossy(absent.unwrap());
+    assert!(absent.contains("alias pci:v00001022d00002000sv*sd*bc*sc*i* pcnet32\n"));
+    assert!(!absent.contains(" ixgbe\n") && absent.len() < 100_000, "{} B", absent.len());
     // Two segments: everything else, then the modules at a multiple of four.
     let bytes = image.to_bytes().unwrap();
     let (rest, left) = unpacked(&bytes);
@@ -97,15 +105,13 @@ fn rack_set_has_its_soft_dependencies() {
     // Without it mounting erofs or ext4 fails with ENOENT: libcrc32c asks for `crc32c`, an alias.
     assert!(image.closure.modules.contains_key("crc32c_generic"));
     assert!(image.closure.modules_softdep().contains("softdep libcrc32c pre:"));
-    assert!(image.module_bytes < 13_000_000, "{} B of modules", image.module_bytes);
+    assert!(image.module_bytes < 15_000_000, "{} B of modules", image.module_bytes);
 
     // Each driver has its firmware or is an exception, and the microcode comes first.
-    let lacking = Sources(Vec::new()).archive(&image.closure).unwrap_err().to_string();
-    assert!(lacking.contains("asks for the firmware"), "{lacking}");
-    let archive = Sources::fetch(None, &Apt::new(Arch::HOST, &cache()))
-        .unwrap()
-        .archive(&image.closure)
-        .unwrap();
+    assert!(Sources(Vec::new()).missing(&image).iter().any(|(module, _)| *module == "bnx2x"));
+    let sources = Sources::fetch(None, &Apt::new(Arch::HOST, &cache()), &image.closure).unwrap();
+    assert_eq!(sources.missing(&image), []);
+    let archive = sources.archive(&image).unwrap();
     let start = String::from_utf8_lossy(&archive[..1024]);
     assert!(start.starts_with("070701") && start.contains("kernel/x86/microcode"), "{start}");
 }

@@ -110,10 +110,21 @@ pub struct Build {
     /// The set of kernel modules
     #[arg(long, value_enum, default_value_t = SetName::Rack)]
     pub set: SetName,
-    /// Debian kernel package: a .deb, or a directory extracted with `dpkg-deb -x`
-    /// [default: the newest 6.12, by apt]
+    /// Debian kernel package: a .deb, a directory with the .deb files of a split kernel, or one
+    /// extracted with `dpkg-deb -x` [default: the newest 6.12, by apt]
     #[arg(long, value_name = "DEB|DIR")]
     pub kernel: Option<PathBuf>,
+    /// Further kernel modules to include and load at boot, with their dependencies and firmware;
+    /// separated by commas, or repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub module: Vec<String>,
+    /// A directory like / whose files go into the image: firmware, CDI specs, and .ko files built
+    /// out of tree, which are loaded at boot; may be repeated
+    #[arg(long, value_name = "DIR")]
+    pub add: Vec<PathBuf>,
+    /// Let this image replace one whose --module and --add contents it lacks, in --out and on nodes
+    #[arg(long)]
+    pub drop_additions: bool,
     /// Additional kernel arguments, such as console=ttyS1,115200 for a serial console
     #[arg(long, value_name = "ARGS", default_value = "")]
     pub cmdline: String,
@@ -132,6 +143,9 @@ pub struct Build {
     /// Also write usb.img, a disk image for a USB stick or a BMC's virtual media
     #[arg(long)]
     pub usb: bool,
+    /// Also write boot.iso, for a BMC's virtual CD drive (UEFI); needs xorriso and mtools
+    #[arg(long)]
+    pub iso: bool,
     /// Optional parts of the image, separated by commas
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     #[cfg_attr(target_os = "linux", arg(value_parser = images::Part::ALL.map(images::Part::name)))]

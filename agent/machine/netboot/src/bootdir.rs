@@ -31,6 +31,8 @@ pub const MANIFEST: &str = "boot.toml";
 pub const FIRMWARE: &str = "firmware.cpio";
 pub const FSCK: &str = "e2fsck";
 pub const UKI: &str = "uki.efi";
+/// The file of the initramfs that has [`Manifest::additions`], one a line.
+pub const ADDITIONS: &str = "/usr/share/quelea/additions";
 /// iPXE for BIOS and for UEFI. Debian 12 has it only for x86-64.
 pub const IPXE: [&str; 2] = ["undionly.kpxe", "snponly.efi"];
 
@@ -68,6 +70,12 @@ pub struct Manifest {
     /// The optional parts that its initramfs has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<String>,
+    /// What the operator has added to it: `module NAME`, `file PATH` and `flag --NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub additions: Vec<String>,
+    /// It may replace an image whose additions it lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drops_additions: bool,
     /// Name of each file, and its sha256 in hex.
     pub sha256: BTreeMap<String, String>,
 }

@@ -1,6 +1,7 @@
 //! A boot directory, and the server that boots machines from it. `quelea boot serve` runs the
 //! server on an operator's machine; an installed node runs it from its own boot slot.
 
+pub mod additions;
 pub mod bootdir;
 pub mod cpio;
 mod error;

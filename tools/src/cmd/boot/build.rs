@@ -24,6 +24,10 @@ pub(super) fn run(format: Format, args: &Build) -> Result<()> {
             firmware: args.set == SetName::Rack && !args.no_firmware,
             firmware_dir: args.firmware_dir.clone(),
             medium: args.usb,
+            iso: args.iso,
+            modules: args.module.clone(),
+            added_dirs: args.add.clone(),
+            drops_additions: args.drop_additions,
             no_network_storage: args.no_network_storage,
             parts: Part::ALL
                 .into_iter()
@@ -75,6 +79,9 @@ fn print_build(built: &BuildReport, args: &Build, format: Format) -> Result<()> 
             output::bytes(built.modules_bytes),
             output::bytes(built.quelead_bytes)
         );
+        if let Some(added) = netboot::additions::summary(&built.additions) {
+            println!("added: {added}");
+        }
         println!("nodes trust {} root certificates", built.root_certificates);
         println!("kernel arguments: {}", built.cmdline);
         println!("the boot files are in {}; next: quelea boot serve {0}", args.out.display());

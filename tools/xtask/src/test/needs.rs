@@ -70,6 +70,9 @@ const FULL_UNIT: &[Requirement] = &[
     // Programs that create user namespaces.
     ("chromium", "chromium"),
     ("buildah", "buildah"),
+    // They write the boot ISO.
+    ("xorriso", "xorriso"),
+    ("mformat", "mtools"),
     // The routers of racks.
     ("vtysh", "frr"),
     // The guide's clustered database.
