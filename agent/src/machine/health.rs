@@ -107,7 +107,8 @@ impl MachineState {
     }
 }
 
-/// Adds the machine's identity, its ports and the health of its disks. It may block on the BMC.
+/// Adds the machine's identity, its ports, the health of its disks and the additions to its image.
+/// It may block on the BMC.
 pub(super) fn describe(detail: &mut MachineDetail, sample: Sample) {
     [detail.vendor, detail.model, detail.serial] = hardware::identity(SYS.as_ref());
     detail.bmc = hardware::bmc::address().map(|it| it.to_string()).unwrap_or_default();
@@ -125,6 +126,8 @@ pub(super) fn describe(detail: &mut MachineDetail, sample: Sample) {
     }
     detail.firmware.insert("bmc".into(), hardware::bmc::firmware().unwrap_or_default());
     hardware::inventory::describe(detail, SYS.as_ref(), "/proc".as_ref());
+    let additions = boot_facts::read(netboot::bootdir::ADDITIONS.as_ref());
+    detail.additions = additions.lines().map(str::to_owned).collect();
 }
 
 pub(crate) fn metrics(out: &mut Exposition, machine: &MachineState) {

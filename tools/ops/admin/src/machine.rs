@@ -1,5 +1,6 @@
 //! Machines that Quelea boots: signed orders for their disks, installation, and `rack.toml`.
 
+mod additions;
 pub mod encryption;
 pub mod install;
 pub mod inventory;
@@ -18,6 +19,7 @@ use client::types::{Disk, MachineDetail, Node, OrderResponse};
 use client::{ErrorCode, full, routes};
 use hyper::Method;
 use netboot::BootDir;
+use netboot::bootdir::Manifest;
 use serde::Serialize;
 use setup::order::{Action, Order, Upload};
 
@@ -120,7 +122,8 @@ pub async fn order(
         format!("{name} runs a build that takes no orders for its disks; see `quelea node upgrade {name} --boot DIR`")
     })?;
     let upload = image.map(|image| Upload {
-        manifest: image.manifest.to_text(),
+        // An order has little room, and a node reads its additions from its initramfs.
+        manifest: Manifest { additions: Vec::new(), ..image.manifest.clone() }.to_text(),
         files: image
             .files
             .iter()

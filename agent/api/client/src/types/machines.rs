@@ -33,6 +33,8 @@ pub struct MachineDetail {
     pub slots: BTreeMap<String, String>,
     /// The slot of an ordinary boot.
     pub default_slot: String,
+    /// What was added to the running boot image: `module NAME`, `file PATH` and `flag --NAME`.
+    pub additions: Vec<String>,
     /// Pods that would move to other nodes before a reboot: all but daemons and those with volumes.
     pub movable_pods: u32,
     /// The next order must name this.

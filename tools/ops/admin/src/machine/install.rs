@@ -29,8 +29,9 @@ pub async fn install(
         );
     }
     let image = boot.map(super::open_image).transpose()?;
-    if image.is_some() {
-        super::image_for(&before, image.as_slice())?;
+    if let Some(image) = &image {
+        super::image_for(&before, std::slice::from_ref(image))?;
+        super::additions::check(context, &before, image, terms.force).await?;
     }
     if super::detail(context, name).await?.is_none() {
         let image = image.as_ref().with_context(|| {

@@ -40,6 +40,7 @@ pub async fn one(
 ) -> Result<Node> {
     let (name, Options { cmdline, trial_s }) = (&before.name, options);
     let timeout_s = gate.terms.timeout_s;
+    super::additions::check(context, before, image, gate.terms.force).await?;
     let (after, rolled_back) = if before.installed {
         let idle = super::detail(context, name).await?.map(|it| it.default_slot);
         let action = Action::Upgrade { trial_s: *trial_s, cmdline: cmdline.clone() };
