@@ -141,7 +141,7 @@ impl Coldplug {
         let missing: Vec<_> =
             missing::find(&self.index).into_iter().filter(|one| selects(&one.alias)).collect();
         for one in missing.iter().take(missing::LINES_MAX) {
-            log!("coldplug: no driver in this image for {one}");
+            log!("coldplug: no driver in this image for {one}; {}", self.advice(&one.alias));
         }
         let more = missing.len().saturating_sub(missing::LINES_MAX);
         if more > 0 {
@@ -150,6 +150,13 @@ impl Coldplug {
                  use them"
             );
         }
+    }
+
+    /// How to get a driver for a device. `modules.absent` has the aliases of the kernel's drivers
+    /// that the image leaves out.
+    fn advice(&self, alias: &str) -> String {
+        let absent = std::fs::read_to_string(self.dir.join("modules.absent")).unwrap_or_default();
+        advice(&absent, alias)
     }
 
     /// Network devices without a driver, to explain a missing network.
@@ -191,6 +198,12 @@ impl Coldplug {
     }
 }
 
+fn advice(absent: &str, alias: &str) -> String {
+    let index = Index::parse("", absent, "");
+    let module = index.matching(alias).first().copied().unwrap_or("NAME");
+    format!("add one with `quelea boot build --module {module}`")
+}
+
 /// The `KEY=VALUE` of each `MODULE.KEY=VALUE` on the kernel command line, as modprobe(8) has it.
 fn parameters(module: &str, cmdline: &str) -> String {
     // Or the driver would create a bond0 of its own.
@@ -209,7 +222,9 @@ pub fn unusable_devices() -> Vec<(String, String)> {
             Some(module) => {
                 format!("the driver {module} has not started it; see `quelea node console`")
             }
-            None => "the boot image has no driver for it".into(),
+            None => {
+                format!("the boot image has no driver for it; {}", coldplug.advice(&device.alias))
+            }
         };
         (device.to_string(), reason)
     };
@@ -251,6 +266,14 @@ fn aliases(buses: &Path, elsewhere: &[&str]) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advice_names_the_module_that_the_image_leaves_out() {
+        let absent = "alias pci:v00001022d00002000sv*sd*bc*sc*i* pcnet32\n";
+        let known = advice(absent, "pci:v00001022d00002000sv00000000sd00000000bc02sc00i00");
+        assert_eq!(known, "add one with `quelea boot build --module pcnet32`");
+        assert!(advice(absent, "pci:v00001234d00000001").ends_with("--module NAME`"));
+    }
 
     #[test]
     fn a_module_gets_its_own_parameters() {
