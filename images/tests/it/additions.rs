@@ -12,7 +12,7 @@ use std::{
 /// An ELF file with nothing but a `.modinfo` section of these entries.
 fn module(entries: &[&str]) -> Vec<u8> {
     let (names, info) = (b"\0.modinfo\0", entries.join("\0") + "\0");
-    let mut elf = vec![0; 3 * 64];
+    let mut elf = [0; 3 * 64];
     let mut put = |at: usize, bytes: &[u8]| elf[at..at + bytes.len()].copy_from_slice(bytes);
     put(0, b"\x7fELF\x02\x01");
     put(0x28, &[64]);
@@ -27,14 +27,14 @@ fn module(entries: &[&str]) -> Vec<u8> {
 
 fn vermagic(kernel: &Kernel) -> String {
     let tun = kernel.modules.join("kernel/drivers/net/tun.ko.xz");
-    format!("vermagic={}", ModInfo::of_file(&tun).unwrap().vermagic)
+    format!("vermagic={}", ModInfo::of_file(&tun).expect("tun").vermagic)
 }
 
 fn tree(name: &str, files: &[(&str, &[u8])]) -> PathBuf {
     let dir = scratch::temp_dir(name);
     for (path, bytes) in files {
-        std::fs::create_dir_all(dir.join(path).parent().unwrap()).unwrap();
-        std::fs::write(dir.join(path), bytes).unwrap();
+        std::fs::create_dir_all(dir.join(path).parent().expect("parent")).expect("mkdir");
+        std::fs::write(dir.join(path), bytes).expect("write");
     }
     dir
 }
