@@ -1,9 +1,9 @@
 //! The name and purpose of each scenario.
 
 use super::{
-    Kind, Run, Scenario, arm64, boot, data, debian, edge, fence, flock, installed, kernels, limits,
-    netboot, network, network_volumes, no_shell, power, rack, replicated_volumes, servers,
-    shared_volumes, small, state, stranger, suites,
+    Kind, Run, Scenario, arm64, boot, data, debian, edge, extended_image, fence, flock, installed,
+    kernels, limits, netboot, network, network_volumes, no_shell, power, rack, replicated_volumes,
+    servers, shared_volumes, small, state, stranger, suites,
 };
 
 const fn full(name: &'static str, run: Run, about: &'static str) -> Scenario {
@@ -539,6 +539,26 @@ pub const ALL: &[Scenario] = &[
         "server_rack_by_lldp",
         servers::lldp::run,
         "six nodes on two lldpd switches get their racks, replicas spread over both, and doctor finds a wrong label",
+    ),
+    full(
+        "image_module_out_of_tree",
+        extended_image::module_out_of_tree,
+        "a pod uses the device of an added module by its CDI spec, also after an upgrade; an image without them is refused",
+    ),
+    full(
+        "image_backported_kernel",
+        extended_image::backported_kernel,
+        "Debian's newest backported kernel, from its split packages, boots, joins and runs a pod",
+    ),
+    full(
+        "image_iso",
+        extended_image::iso,
+        "a machine boots the ISO from a USB CD drive, is adopted, runs a pod, and is installed",
+    ),
+    full(
+        "image_used_server",
+        extended_image::used_server,
+        "a machine with a MegaRAID, UHCI and an IOMMU joins and runs a pod; `--module` mends its missing driver",
     ),
     full(
         "server_hardware",

@@ -5,6 +5,7 @@ mod boot;
 mod data;
 mod debian;
 mod edge;
+mod extended_image;
 mod fence;
 mod flock;
 mod installed;

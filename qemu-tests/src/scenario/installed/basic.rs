@@ -49,7 +49,7 @@ pub(super) fn fingerprint(site: &mut Site, n: usize) -> Result<String> {
 }
 
 /// Makes a machine without keys the first node.
-pub(super) fn adopt_first(site: &mut Site) -> Result<()> {
+pub(in crate::scenario) fn adopt_first(site: &mut Site) -> Result<()> {
     let (address, fingerprint) = (address(0), fingerprint(site, 0)?);
     site.sh(&format!(
         "unset QUELEA_NODE; quelea adopt {address} --fingerprint {fingerprint} --name n1"

@@ -52,7 +52,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let ctl = &mut cluster.vms[0].ctl()?;
     await_text(ctl, "node n2", "Acme R1", true)?;
     cluster.vms[1].kill()?;
-    for text in ["S42", "e1000e, 1000 Mbit/s", "the boot image has no driver for it"] {
+    for text in ["S42", "e1000e, 1000 Mbit/s", "no driver for it", "--module pcnet32`"] {
         await_text(ctl, "node n1", text, true)?;
     }
     let disks = query(ctl, &["disk", "ls", "n1"])?;
