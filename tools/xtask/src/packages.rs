@@ -6,6 +6,7 @@
 pub(crate) mod backups;
 pub(crate) mod debian;
 pub(crate) mod helm;
+pub(crate) mod python;
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
@@ -22,8 +23,10 @@ use crate::{run, sudo};
 pub(crate) type Requirement<'a> = (&'a str, &'a str);
 
 /// The packages that are unpacked, each with the prefixes of the dependencies that go with it.
-const UNPACKED: [(&str, &[&str]); 9] = [
+const UNPACKED: [(&str, &[&str]); 11] = [
     ("frr", &[]),
+    ("ipmitool", &[]),
+    ("openipmi", &[]),
     ("glewlwyd", &["glewlwyd-common"]),
     ("avahi-daemon", &[]),
     ("prometheus-node-exporter", &[]),
@@ -106,9 +109,10 @@ pub(crate) fn expose(command: &mut Command) -> &mut Command {
     let (root, backups) = (dir().join("root"), backups::bin());
     let own = env::var("PATH").unwrap_or_default();
     let path = format!(
-        "{0}:{own}:{SYSTEM_PATH}:{1}/usr/bin:{1}/usr/sbin",
+        "{0}:{own}:{SYSTEM_PATH}:{1}/usr/bin:{1}/usr/sbin:{2}",
         backups.display(),
-        root.display()
+        root.display(),
+        python::redfish_emulator_bin().display()
     );
     command.envs(debian::config_for_guests().map(|file| ("APT_CONFIG", file)));
     command.env("PATH", path).env("QUELEA_UNPACKED", root)

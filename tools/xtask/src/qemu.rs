@@ -64,6 +64,8 @@ const MORE_PACKAGES: &[Requirement] = &[
     ("/usr/lib/x86_64-linux-gnu/libevent-2.1.so.7", "libevent-2.1-7"),
     // For `debian_*` and `guide_*`.
     ("mmdebstrap", "mmdebstrap"),
+    ("ipmi_sim", "openipmi"),
+    ("ipmitool", "ipmitool"),
     ("redis-check-rdb", "redis-tools"),
     ("jq", "jq"),
     ("gpg", "gpg"),

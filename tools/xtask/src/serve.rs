@@ -27,18 +27,7 @@ const PYTHON_PACKAGES: [&str; 3] =
 
 /// Returns the directory with the Python programs that judge and use the schema.
 pub(crate) fn python_tools() -> Result<PathBuf> {
-    let (venv, versions) = (run::root().join("target/api-tools"), PYTHON_PACKAGES.join("\n"));
-    let (bin, stamp) = (venv.join("bin"), venv.join("versions"));
-    if !std::fs::read_to_string(&stamp).is_ok_and(|installed| installed == versions) {
-        println!("installing with pip: {}", PYTHON_PACKAGES.join(" "));
-        run::install(&[("/usr/share/doc/python3-venv", "python3-venv")])?;
-        run::check(Command::new("python3").args(["-m", "venv"]).arg(&venv))?;
-        run::check(
-            Command::new(bin.join("pip")).args(["install", "--quiet"]).args(PYTHON_PACKAGES),
-        )?;
-        std::fs::write(stamp, versions)?;
-    }
-    Ok(bin)
+    packages::python::install("api-tools", &PYTHON_PACKAGES)
 }
 
 /// A service on loopback with a role for all projects. It is killed on drop.

@@ -7,7 +7,8 @@ use anyhow::Result;
 use super::Import;
 
 /// Each crate may import only those before it.
-pub(crate) const CLIENT: [&str; 7] = [
+pub(crate) const CLIENT: [&str; 8] = [
+    "tools/ops/bmc",
     "tools/ops/context",
     "tools/ops/dev",
     "tools/ops/objects",

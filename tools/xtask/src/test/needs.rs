@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::Tier;
 use crate::bench::dashboard;
-use crate::packages::{Plan, Requirement, backups, debian, helm};
+use crate::packages::{Plan, Requirement, backups, debian, helm, python};
 use crate::qemu::{self, BUSYBOX};
 use crate::{lint, release, run, serve, sudo};
 
@@ -56,6 +56,9 @@ const UNIT: &[Requirement] = &[
     ("ssh", "openssh-client"),
     // An SFTP repository for backups.
     ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
+    // A BMC, and its client.
+    ("ipmi_sim", "openipmi"),
+    ("ipmitool", "ipmitool"),
     // The tutorial's database.
     ("/usr/lib/postgresql", "postgresql"),
     ("/usr/share/zoneinfo/Etc", "tzdata"),
@@ -144,6 +147,7 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
     let needs_helm = is_full && any(&["unit"]);
     plan.announce();
     let downloads = [
+        (any(&["unit"]), "sushy-tools from PyPI"),
         (needs_helm, "Helm from conda-forge"),
         (lacks_restic && !lacks_s3, "Debian 13's restic"),
         (lacks_s3, "restic and SeaweedFS from conda-forge"),
@@ -165,6 +169,9 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
     }
     if needs_python {
         serve::python_tools()?;
+    }
+    if any(&["unit"]) {
+        python::install_redfish_emulator()?;
     }
     if needs_helm {
         helm::install()?;
