@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use sched::spec::Selector;
 
 /// `quelea node install`.
 #[derive(Args, Debug)]
@@ -10,9 +11,9 @@ pub struct Install {
     /// Node name
     #[arg(value_name = "NODE")]
     pub target: String,
-    /// Serial number of the disk, from `quelea node disk ls`; twice for a mirror [default: the
-    /// state disk in use, else the only one or two blank disks]
-    #[arg(long = "disk", value_name = "SERIAL")]
+    /// Serial number of the disk, or a filter for a blank one (kind=ssd,size<1T,model=intel); twice
+    /// for a mirror [default: the state disk in use, else the only one or two blank disks]
+    #[arg(long = "disk", value_name = "SERIAL|FILTER")]
     pub disks: Vec<String>,
     /// Erase the named disks if they are not blank
     #[arg(long, requires = "disks")]
@@ -52,15 +53,11 @@ pub enum DiskAction {
     /// Erase the partition tables and signatures of disks, so that they count as blank
     ///
     /// This cannot be undone, but it is no secure erase either: most of the data stays readable.
-    /// A disk that the node uses is refused.
-    Wipe {
-        /// Node name
-        #[arg(value_name = "NODE")]
-        target: String,
-        /// Serial numbers; the device name only for a disk that has none
-        #[arg(required = true, value_name = "SERIAL")]
-        disks: Vec<String>,
-    },
+    /// A disk that the node uses is refused. Without serial numbers, it lists the disks that hold
+    /// data of other systems, and asks.
+    ///
+    /// Example: quelea node disk wipe -l rack=r3 --disk kind=hdd
+    Wipe(Wipe),
     /// Rebuild a degraded mirror onto a new disk, and make that disk bootable
     Replace {
         /// Node name
@@ -97,6 +94,29 @@ pub enum DiskAction {
     },
 }
 
+/// `quelea node disk wipe`.
+#[derive(Args, Debug)]
+pub struct Wipe {
+    /// Node name
+    #[arg(value_name = "NODE", required_unless_present = "selector")]
+    pub target: Option<String>,
+    /// Serial numbers of disks to erase at once; the device name only for a disk that has none
+    #[arg(value_name = "SERIAL", conflicts_with_all = ["filter", "dry_run"])]
+    pub disks: Vec<String>,
+    /// Instead, select nodes by their labels (rack=r3); those that are down are passed over
+    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "target", value_parser = crate::text::selector)]
+    pub selector: Option<Selector>,
+    /// Only the disks that match (kind=hdd,size>=2T,model=seagate)
+    #[arg(long = "disk", value_name = "FILTER")]
+    pub filter: Option<String>,
+    /// List the disks, and erase none
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
 /// `quelea node unlock`.
 #[derive(Args, Debug)]
 pub struct Unlock {
@@ -117,7 +137,8 @@ pub struct Unlock {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub struct PoolPlace {
-    /// Serial number of the disk, from `quelea node disk ls`; twice for a mirror
+    /// Serial number of the disk, or for a new pool a filter for a blank one (kind=nvme,size>1T);
+    /// twice for a mirror
     #[arg(long = "disk", value_name = "SERIAL")]
     pub disks: Vec<String>,
     /// On a host with its own operating system: the directory at which it mounts the disk

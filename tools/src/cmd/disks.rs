@@ -1,22 +1,25 @@
 //! `quelea node install`, `quelea node disk` and `quelea flock rack`.
 
+mod wipe;
+
 use anyhow::Result;
 use client::types::Disk;
 use serde_json::json;
 use setup::order::Action;
 
-use crate::cli::{DiskAction, Global, Install, RackAction, Unlock};
+use crate::cli::{DiskAction, Global, Install, RackAction, Unlock, Wipe};
 use crate::ops::context::Context;
 use crate::ops::flocks;
 use crate::ops::machine::{self, NodeDisk, encryption, install, rack, rescue};
 use crate::ops::node::gate::Terms;
-use crate::output::{self, Column, Format, column, print_result};
+use crate::output::{self, Column, Format, column, print_result, wide};
 
 const COLUMNS: &[Column<NodeDisk>] = &[
     column("NODE", |it| it.node.clone()),
     column("DISK", |it| it.disk.name.clone()),
     column("SERIAL", |it| it.disk.serial.clone()),
     column("MODEL", |it| it.disk.model.clone()),
+    wide("KIND", |it| it.disk.kind.clone()),
     column("SIZE", |it| output::bytes(it.disk.bytes)),
     column("ROLE", |it| it.disk.role.clone()),
     column("HEALTH", |it| it.disk.health.clone()),
@@ -37,7 +40,8 @@ pub(super) fn describe(disk: &Disk) -> String {
 
 /// `quelea node install NODE`.
 pub(super) async fn install(context: &Context, format: Format, args: &Install) -> Result<()> {
-    let (disks, wipe) = (args.disks.clone(), args.wipe);
+    let wipe = args.wipe;
+    let disks = machine::choose_disks(context, &args.target, &args.disks, wipe).await?;
     let action = match args.encrypt {
         true => Action::InstallEncrypted {
             disks,
@@ -107,7 +111,10 @@ pub(super) async fn run(context: &Context, format: Format, action: DiskAction) -
             );
         }
         DiskAction::PrepareFirmwareUpdate { target } => (target, Action::PrepareFirmwareUpdate),
-        DiskAction::Wipe { target, disks } => (target, Action::Wipe { disks }),
+        DiskAction::Wipe(Wipe { target: Some(target), disks, .. }) if !disks.is_empty() => {
+            (target, Action::Wipe { disks })
+        }
+        DiskAction::Wipe(args) => return wipe::run(context, format, &args).await,
         DiskAction::Replace { target, disk, wipe } => (target, Action::Replace { disk, wipe }),
     };
     let response = machine::order(context, &name, action, None).await?;

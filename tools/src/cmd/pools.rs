@@ -43,8 +43,9 @@ pub(super) async fn run(context: &Context, format: Format, action: PoolAction) -
                 &response,
             );
         }
-        PoolAction::Add { target, class, place, wipe } => {
+        PoolAction::Add { target, class, mut place, wipe } => {
             pools::check_class(context, &class).await?;
+            place.disks = machine::choose_disks(context, &target, &place.disks, wipe).await?;
             (target, Order::Add { class, place: place_of(place), wipe })
         }
         PoolAction::Rm { name: PoolName { target, pool }, force } => {

@@ -20,6 +20,7 @@ const END_BYTES: u64 = 2 << 20;
 /// ext4's first backup superblock, from which a state disk would still be recognised.
 const BACKUP_AT: u64 = 128 << 20;
 
+/// `quelea node disk wipe` recognises Quelea's own data by these words, also those of older nodes.
 fn describe(content: &Content) -> String {
     if let Some(id) = pool::id_of(content) {
         return format!("pool {id}");
@@ -39,6 +40,14 @@ fn describe(content: &Content) -> String {
         Content::Unfinished(_) => "an unfinished installation".into(),
         Content::Other(what) => what.clone(),
         Content::Unreadable(why) => format!("unreadable: {why}"),
+    }
+}
+
+fn kind(disk: &str) -> &'static str {
+    match scan::attribute(disk, "queue/rotational").as_deref() {
+        _ if disk.starts_with("nvme") => "nvme",
+        Some("0") => "ssd",
+        _ => "hdd",
     }
 }
 
@@ -76,6 +85,7 @@ pub fn list(state_device: &str) -> Vec<Disk> {
             name: whole.name.clone(),
             model: scan::attribute(&whole.name, "device/model").unwrap_or_default(),
             serial: whole.serial.clone().unwrap_or_default(),
+            kind: kind(&whole.name).into(),
             bytes: whole.bytes,
             blank: (whole.is_blank() || is_unfinished) && !whole.read_only,
             contents,

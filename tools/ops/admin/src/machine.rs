@@ -1,6 +1,7 @@
-//! Machines that Quelea boots: signed orders for their disks, installation, and `rack.toml`.
+//! Machines that Quelea boots: signed orders for their disks, installation, power, and `rack.toml`.
 
 mod additions;
+pub mod disk_filter;
 pub mod encryption;
 pub mod install;
 pub mod inventory;
@@ -8,13 +9,14 @@ pub mod pools;
 pub mod rack;
 pub mod rescue;
 pub mod rolling;
+pub mod wipe;
 
 use ops_deploy::list::is_machine;
 use std::path::Path;
 use std::time::Duration;
 
 use abi::Arch;
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use client::types::{Disk, MachineDetail, Node, OrderResponse};
 use client::{ErrorCode, full, routes};
 use hyper::Method;
@@ -23,6 +25,7 @@ use netboot::bootdir::Manifest;
 use serde::Serialize;
 use setup::order::{Action, Order, Upload};
 
+use self::disk_filter::DiskFilter;
 use crate::node;
 use crate::node::gate::{Gate, Terms};
 use ops_context::context::Context;
@@ -110,6 +113,27 @@ async fn details(context: &Context, only: Option<&str>) -> Result<Vec<(String, M
     Ok(all)
 }
 
+/// Turns the values of `--disk` into serial numbers. A filter takes only a blank disk, so that no
+/// data is erased that the operator has not seen or named.
+pub async fn choose_disks(
+    context: &Context,
+    name: &str,
+    wanted: &[String],
+    wipe: bool,
+) -> Result<Vec<String>> {
+    if !wanted.iter().any(|it| DiskFilter::is_meant(it)) {
+        return Ok(wanted.to_vec());
+    }
+    ensure!(
+        !wipe,
+        "--wipe needs serial numbers; to choose by size, model or kind, first run `quelea node disk wipe {name} --disk FILTER`"
+    );
+    let disks = detail(context, name).await?.unwrap_or_default().disks;
+    let chosen = disk_filter::resolve(wanted, &disks).with_context(|| format!("node {name}"))?;
+    context.note(format!("{name}: choosing {}", chosen.join(" and ")));
+    Ok(chosen)
+}
+
 /// Signs an order and has the node carry it out.
 pub async fn order(
     context: &Context,
@@ -117,10 +141,20 @@ pub async fn order(
     action: Action,
     image: Option<&BootDir>,
 ) -> Result<OrderResponse> {
-    let key = context.operator()?;
     let MachineDetail { challenge, .. } = detail(context, name).await?.with_context(|| {
         format!("{name} runs a build that takes no orders for its disks; see `quelea node upgrade {name} --boot DIR`")
     })?;
+    send_order(context, name, challenge, action, image).await
+}
+
+async fn send_order(
+    context: &Context,
+    name: &str,
+    challenge: String,
+    action: Action,
+    image: Option<&BootDir>,
+) -> Result<OrderResponse> {
+    let key = context.operator()?;
     let upload = image.map(|image| Upload {
         // An order has little room, and a node reads its additions from its initramfs.
         manifest: Manifest { additions: Vec::new(), ..image.manifest.clone() }.to_text(),

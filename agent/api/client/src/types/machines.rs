@@ -90,6 +90,8 @@ pub struct Disk {
     pub model: String,
     /// Empty if the disk reports none.
     pub serial: String,
+    /// `hdd`, `ssd` or `nvme`; empty from an older node.
+    pub kind: String,
     pub bytes: u64,
     /// Its partition table and file systems, in words.
     pub contents: String,

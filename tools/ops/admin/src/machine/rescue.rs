@@ -8,6 +8,7 @@ use bundle::Bundle;
 use netboot::bootdir::MANIFEST;
 use netboot::serve::{Rack, rack};
 
+use super::disk_filter::DiskFilter;
 use crate::node::{self, adopt};
 use ops_context::context::{Context, Target};
 use ops_context::flocks;
@@ -57,6 +58,9 @@ pub fn install(target: &Target, options: &Options<'_>) -> Result<String> {
     let mut command =
         format!("{DIR}/quelead install {DIR}{}", if options.wipe { " --wipe" } else { "" });
     for disk in options.disks {
+        if DiskFilter::is_meant(disk) {
+            bail!("with --ssh, --disk takes a serial number; `lsblk -o +SERIAL` shows them there");
+        }
         if disk.contains('\'') {
             bail!("invalid serial number {disk:?}");
         }
