@@ -17,6 +17,7 @@ mod monitor;
 mod nodes;
 mod objects;
 mod parser;
+mod power;
 mod quota;
 #[cfg(test)]
 mod reference;
@@ -45,6 +46,7 @@ pub use monitor::*;
 pub use nodes::*;
 pub use objects::*;
 pub use parser::{command, parse};
+pub use power::*;
 pub use quota::*;
 pub use scan::{Gate, SbomFormat, Scan};
 pub use serve::*;

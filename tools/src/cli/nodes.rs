@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use sched::spec::Selector;
 
 use super::spellings::InvalidValue;
-use super::{DiskAction, Install, Invite, PoolAction, Remove, Unlock, Watch};
+use super::{DiskAction, Install, Invite, PoolAction, PowerAction, Remove, Unlock, Watch};
 
 /// `quelea node`.
 #[derive(Subcommand, Debug)]
@@ -103,6 +103,12 @@ pub enum NodeAction {
     ///
     /// Example: quelea node poweroff -l rack=r3 --for 4h
     Poweroff(Power),
+    /// Switch machines on or off through their BMCs
+    ///
+    /// It talks to the BMCs from this machine, by Redfish or else by ipmitool, so it also works for
+    /// dead nodes and before any node runs.
+    #[command(subcommand)]
+    Power(PowerAction),
     /// Upgrade the kernel and quelead of one node, of some or of all
     ///
     /// With --boot, an installed node writes its idle slot, boots it once, and keeps it only if it

@@ -7,7 +7,7 @@ use super::aliases;
 
 /// These delete, overwrite or shut down something, so a mere likeness must not lead to them.
 const DESTRUCTIVE: &str = "rm remove delete prune wipe forget abandon reboot poweroff kill stop \
-    install replace restore recover rollback leave disable rotate unshare unset logout \
+    install replace restore recover rollback leave disable rotate unshare unset logout off cycle \
     --remove-orphans --purge --force --replace --evict --wipe --yes --namespace";
 
 fn is_destructive(suggestion: &str) -> bool {

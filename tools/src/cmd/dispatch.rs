@@ -188,6 +188,7 @@ async fn run_node(context: &Context, format: Format, action: NodeAction) -> Resu
         | N::Unlock(_)
         | N::Init { .. }
         | N::Rm(_)
+        | N::Power(_)
         | N::Debug { .. } => Ok(()),
     }
 }

@@ -94,6 +94,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode> {
     match cli.command {
         Command::Up(args) => machines::up(global, args)?,
         Command::Node(NodeAction::Rm(args)) => machines::remove(global, args)?,
+        Command::Node(NodeAction::Power(action)) => node::power::run(global, &action)?,
         Command::Node(NodeAction::Upgrade(args))
             if (args.all || args.selector.is_some()) && args.boot.is_empty() =>
         {

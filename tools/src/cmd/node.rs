@@ -1,6 +1,7 @@
 //! Commands for nodes, from `node` to `forget`, and `strangers` and `adopt`.
 
 pub(super) mod maintenance;
+pub(super) mod power;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;

@@ -124,6 +124,8 @@ fn need_for_node(action: &NodeAction) -> Access {
         N::Upgrade(_) | N::Install(_) | N::Disk(_) | N::Pool(_) | N::Set { .. } => NODE,
         N::Ls { .. } | N::Inspect { .. } | N::Strangers(_) | N::Invite(_) => Access::Nothing,
         N::Inventory { .. } => READ_ALL,
+        // It needs the BMC's login, and nodes check the right to ask their gate.
+        N::Power(_) => Access::Nothing,
         N::Adopt(_) | N::Unlock(_) | N::Init { .. } | N::Rm(_) | N::Forget { .. } => {
             Access::Nothing
         }

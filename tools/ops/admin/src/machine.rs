@@ -6,6 +6,7 @@ pub mod encryption;
 pub mod install;
 pub mod inventory;
 pub mod pools;
+pub mod power;
 pub mod rack;
 pub mod rescue;
 pub mod rolling;

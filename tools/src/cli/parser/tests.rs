@@ -151,3 +151,20 @@ fn no_likeness_leads_to_something_destructive() {
         assert!(!error.contains(&format!(" {destructive} ")), "{error}");
     }
 }
+
+#[test]
+fn power_and_wipe_need_exactly_one_choice_of_machines() {
+    for line in ["node power off --bmc f", "node power cycle --force --bmc f", "node disk wipe -y"]
+    {
+        assert_eq!(error(line).kind(), ErrorKind::MissingRequiredArgument, "{line}");
+    }
+    for line in [
+        "node power off n1 --all --bmc f",
+        "node power off --all --rack rack.toml --bmc f",
+        "node disk wipe -l rack=a S1",
+        "node disk wipe n1 S1 --dry-run",
+        "node disk wipe n1 S1 --disk kind=hdd",
+    ] {
+        assert_eq!(error(line).kind(), ErrorKind::ArgumentConflict, "{line}");
+    }
+}

@@ -1,0 +1,89 @@
+//! Decides whether the power of running machines may be cut: their nodes must be dead, or have
+//! passed the disruption gate.
+
+use anyhow::{Context as _, Result, ensure};
+use client::types::Node;
+
+use super::targets::find_flock;
+use crate::node::gate::{Gate, Terms};
+use crate::node::select;
+use ops_context::context::Target;
+
+/// Gives `order` once the machines with these names can be spared together, or with `--force`.
+///
+/// # Errors
+/// They cannot, or nobody can tell. The order has not been given.
+pub(super) async fn when_allowed(
+    target: &Target,
+    names: &[&str],
+    comes_back: bool,
+    terms: Terms,
+    mut order: impl AsyncFnMut(),
+) -> Result<()> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    // Even with --force the gate is told, so that the flock learns of the planned absence.
+    let gated = async {
+        let (context, nodes) = find_flock(target).await.context(
+            "the disruption gate cannot be asked without a running node (--node chooses another)",
+        )?;
+        let live = live_nodes(names, nodes, terms.force)?;
+        let gate = if comes_back { Gate::for_reboot(terms) } else { Gate::for_poweroff(terms) };
+        let order = async {
+            order().await;
+            Ok(())
+        };
+        gate.pass_together(&context, &live, order).await
+    };
+    // The order cannot fail, so after an error it is still to be given.
+    match gated.await {
+        Err(error) if terms.force => {
+            target.reporter.warn(&format!("cutting the power all the same: {error:#}"));
+            order().await;
+            Ok(())
+        }
+        result => result.context("no power was cut; --force cuts it regardless"),
+    }
+}
+
+/// The nodes that have to pass the gate. A machine that the flock does not know may run in another
+/// flock, or under another name.
+fn live_nodes(names: &[&str], mut nodes: Vec<Node>, force: bool) -> Result<Vec<Node>> {
+    let is_unknown = |name: &&str| nodes.iter().all(|node| node.name != *name);
+    let unknown = Vec::from_iter(names.iter().copied().filter(is_unknown));
+    ensure!(
+        force || unknown.is_empty(),
+        "these machines are on, but are not nodes of this flock, so what they run is unknown: {}",
+        unknown.join(", ")
+    );
+    nodes.retain(|node| select::is_up(node) && names.contains(&node.name.as_str()));
+    Ok(nodes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn gated(names: &[&str], force: bool) -> Result<String> {
+        let states = ["alive", "suspect", "dead", "left", "alive"];
+        let node = |(number, state): (u32, &str)| Node {
+            name: format!("n{number}"),
+            state: state.into(),
+            ..Node::default()
+        };
+        Ok(select::names(&live_nodes(names, (1..).zip(states).map(node).collect(), force)?))
+    }
+
+    #[test]
+    fn only_the_chosen_nodes_that_are_up_ask_the_gate() {
+        assert_eq!(gated(&["n1", "n2", "n3", "n4"], false).unwrap(), "n1, n2");
+        assert_eq!(gated(&["n3"], false).unwrap(), "none");
+    }
+
+    #[test]
+    fn a_running_machine_outside_the_flock_needs_force() {
+        assert!(gated(&["n1", "n9"], false).unwrap_err().to_string().ends_with("unknown: n9"));
+        assert_eq!(gated(&["n1", "n9"], true).unwrap(), "n1");
+    }
+}
