@@ -591,7 +591,11 @@ pub const ALL: &[Scenario] = &[
         "a server without Rust installs and upgrades by apt, and refuses altered or forged packages",
     ),
     full("guide_postgres", debian::guides::postgres, "the guide to PostgreSQL works as printed"),
-    full("guide_rack", debian::guides::rack, "the guide to booting a rack works as printed"),
+    full(
+        "guide_rack",
+        debian::guides::rack,
+        "the rack guide works as printed, from three machines that are off and have used disks to an installed flock",
+    ),
     full(
         "debian_lived_in",
         debian::lived_in,

@@ -59,7 +59,7 @@ pub(in crate::scenario) fn postgres(env: &Env, test: &str) -> Result<Outcome> {
     follow(env, &operator_home(env, test)?, ALL.len(), "guides/postgres")
 }
 
-/// The lab starts the blank machines when the page switches them on.
+/// The lab's machines are off and have used disks. `ipmi_sim` is the BMC of each, and starts it.
 pub(in crate::scenario) fn rack(env: &Env, test: &str) -> Result<Outcome> {
     let (dir, cache) = (operator_home(env, test)?, std::path::absolute(&env.cache)?);
     // The lab has no link to a mirror, so the packages must be in the cache.

@@ -118,16 +118,21 @@ service_as_unit() {
     export TOKEN URL=https://10.0.0.11:7443 SSL_CERT_FILE=$dir/certificate.pem CURL_CA_BUNDLE=$dir/certificate.pem
 }
 
-# Stands in for the BMC `bmc-N`, which switches on a machine with a blank disk on eth1.
-ipmitool() {
-    local number=${4#bmc-}
-    [[ $* == *' power on' ]] || return 0
-    ip tuntap add "tap$number" mode tap
-    ip link set "tap$number" master eth1 up
-    truncate -s 2G "$HOME/disk$number"
-    serve qemu-system-x86_64 -M q35 -cpu max,la57=off,erms=off -m 1024 -nodefaults -display none -serial "file:$HOME/serial$number" -device virtio-rng-pci \
-        -drive "file=$HOME/disk$number,format=raw,if=virtio,cache=unsafe" -netdev "tap,id=lan,ifname=tap$number,script=no,downscript=no" \
-        -device "virtio-net-pci,netdev=lan,mac=52:54:00:71:00:0$number,bootindex=0"
+# Machine $1 is off, has two used disks and a port on eth1, and its BMC is at 10.0.1.1$1.
+used_machine() {
+    local dir=$HOME/machine$1 disk
+    mkdir "$dir"
+    ip tuntap add "tap$1" mode tap
+    ip link set "tap$1" master eth1 up
+    ip address add "10.0.1.1$1/32" dev lo
+    for disk in system data; do mkfs.ext4 -q -L photos "$dir/$disk" 2G; done
+    cp /usr/share/OVMF/OVMF_VARS_4M.fd "$dir/variables"
+    ln -s "$CLONE/tools/tests/flock/manual/chassis.sh" "$dir/chassis"
+    printf '%s\n' 'name "bmc"' 'set_working_mc 0x20' 'startlan 1' "addr 10.0.1.1$1 623" 'priv_limit admin' \
+        'guid a123456789abcdefa123456789abcdef' endlan "chassis_control \"./chassis $1\"" \
+        'user 2 true "admin" "change-me" admin 10' >"$dir/lan.conf"
+    printf '%s\n' 'mc_setbmc 0x20' 'mc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02' 'mc_enable 0x20' >"$dir/commands"
+    serve env -C "$dir" ipmi_sim -c lan.conf -f commands -s . -n
 }
 
 before() {
@@ -142,6 +147,8 @@ before() {
         pack nginx
         ip link add eth1 up address 52:54:00:71:01:01 type bridge
         ip address add 10.0.0.1/24 dev eth1
+        ip link set lo up
+        for number in 1 2 3; do used_machine "$number"; done
         ;;
     guides/rack-maintenance)
         pack nginx
@@ -230,6 +237,24 @@ after() {
         ;;
     guides/rack)
         quelea node ls -o json | jq -e '[.nodes[].boot_state] == ["disk", "disk", "disk"]'
+        quelea status -o json | jq -e .cold_start.starts
+        quelea node pool ls -o json | jq -e '[.[].state] == ["online", "online", "online"]'
+        quelea node disk ls -o json | jq -e 'all(.[]; .role != "" and (.contents | contains("photos") | not))'
+        [ "$(cat "$HOME"/machine?/boot)" = $'pxe\npxe\npxe' ]
+        # A second wipe finds only disks in use.
+        quelea node disk wipe -l rack --yes -o json | jq -e '. == []'
+        # Replicas that stay with their volumes cannot all be spared.
+        printf '%s\n' 'app = "db"' 'replicas = 3' 'disruption = { max_unavailable = 1 }' \
+            'volume = [{ name = "data", kind = "local", size = "16Mi" }]' \
+            'container = [{ name = "db", image = "nginx", memory = "32Mi", mounts = [{ volume = "data", path = "/data" }] }]' >db.toml
+        quelea run db.toml
+        { quelea node power off --all --timeout 20 2>&1 || true; } | grep 'no power was cut.*cannot go down'
+        quelea node power status --all -o json | jq -e 'all(.[]; .power == "on")'
+        quelea node power off a2-01 --force -o json | jq -e '.[0].power == "off"'
+        # The dead node starts again from its disk.
+        until quelea node inspect a2-01 -o json | jq -e '.state == "dead"'; do sleep 5; done
+        quelea node power cycle -l rack=a2 --boot-from disk
+        until quelea node inspect a2-01 -o json | jq -e '.state == "alive" and .slot != ""'; do sleep 5; done
         ;;
     guides/rack-maintenance)
         # Node N is in the rack N modulo 3.
