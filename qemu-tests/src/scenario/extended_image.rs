@@ -1,11 +1,9 @@
 //! Boot images beyond the default: added modules, a newer kernel, the ISO, and older hardware.
 
-use std::ffi::OsString;
 use std::path::absolute;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use images::deb;
 
 use super::Outcome;
 use super::installed::DISK_MIB;
@@ -22,10 +20,13 @@ const RACK: &str = "--set rack --no-firmware";
 const READER: &str = "app = 'reader'\n[[container]]\nname = 'reader'\nimage = 'tool'\n\
     memory = '16Mi'\nargs = ['show', '/dev/greeter']\ndevices = ['example.com/greeter=1']\n";
 
+const CDI_SPEC: &str = "cdiVersion: 0.6.0\nkind: example.com/greeter\n\
+    devices: [{name: first, containerEdits: {deviceNodes: [{path: /dev/greeter}]}}]\n";
+
 /// Runs a script in the operator's directory, but outside the namespaces, where apt has a network.
-fn on_host(site: &Site, script: &str, args: &[OsString]) -> Result<String> {
+fn on_host(site: &Site, script: &str) -> Result<String> {
     let mut sh = Command::new("sh");
-    let output = sh.args(["-ec", script, "sh"]).args(args).current_dir(site.dir()).output()?;
+    let output = sh.args(["-ec", script]).current_dir(site.dir()).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -63,17 +64,12 @@ fn run_pod(site: &mut Site, n: usize) -> Result<()> {
 
 /// Builds the directory `out` with a module whose device says `out`, and with its CDI spec.
 fn build_greeter(env: &Env, site: &Site, out: &str) -> Result<()> {
-    let version = env.release.split("-cloud").next().unwrap_or_default();
-    let mut args = vec![out.into()];
-    for package in [
-        format!("linux-headers-{}", env.release),
-        format!("linux-headers-{version}-common"),
-        format!("linux-kbuild-{version}"),
-    ] {
-        args.push(absolute(deb::unpacked(&package, &env.cache)?)?.into());
-    }
-    site.write("greeter.c", include_str!("extended_image/greeter.c"))?;
-    on_host(site, include_str!("extended_image/greeter.sh"), &args).map(drop)
+    let source = format!("#define GREETING {out:?}\n{}", include_str!("extended_image/greeter.c"));
+    let module = crate::module::build(env, site.dir(), &env.release, "greeter", &source)?;
+    let dir = site.dir().join(out);
+    std::fs::create_dir_all(dir.join("etc/cdi"))?;
+    std::fs::rename(module, dir.join("greeter.ko"))?;
+    Ok(std::fs::write(dir.join("etc/cdi/greeter.yaml"), CDI_SPEC)?)
 }
 
 pub(super) fn module_out_of_tree(env: &Env, test: &str) -> Result<Outcome> {
@@ -109,7 +105,7 @@ pub(super) fn module_out_of_tree(env: &Env, test: &str) -> Result<Outcome> {
 
 pub(super) fn backported_kernel(env: &Env, test: &str) -> Result<Outcome> {
     let mut site = beside_a_node(env, test, machine(Firmware::Bios, Vec::new()))?;
-    let release = on_host(&site, include_str!("extended_image/backports.sh"), &[])?;
+    let release = on_host(&site, include_str!("extended_image/backports.sh"))?;
     site.build("boot", "--set rack --kernel kernel", "console=ttyS0")?;
     netboot(&mut site, 1, "boot", "")?;
     site.await_node(1, |node| node["kernel"] == release)?;
