@@ -221,3 +221,25 @@ fn a_release_on_top_of_a_failing_one_pauses_with_an_alert() {
     shop.0.ok(&["run", &shop.0.file("compose.yaml", &text), "--detach"]);
     fail_doomed_release(&shop);
 }
+
+#[test]
+fn the_mounted_files_that_run_after_a_failed_edit_are_no_change() {
+    let flock = Flock::up("content-back", 1);
+    flock.import_tools();
+    let compose = "name: shop\nservices:\n  web:\n    image: tools\n    restart: always\n    \
+        command: [sh, -c, 'grep -q good /site/state && exec sleep 999']\n    \
+        stop_grace_period: 0s\n    volumes: ['./site:/site:ro']\n    \
+        deploy: {update_config: {monitor: 2s, failure_action: rollback}}\n";
+    std::fs::create_dir(flock.path("site")).unwrap();
+    let run = |state: &str| {
+        flock.file("site/state", &state.repeat(1 << 18));
+        flock.say(&["run", &flock.file("compose.yaml", compose)])
+    };
+    let first = run("good\n");
+    assert!(first.code == 0 && first.err.contains("uploaded"), "{first:?}");
+    assert_eq!(run("bad\n").code, 3);
+    let claim = || flock.json(&["ps", "shop/web"])["pods"][0]["claim"].clone();
+    let (before, again) = (claim(), run("good\n"));
+    assert!(again.code == 0 && !again.err.contains("uploaded"), "{again:?}");
+    assert!(before.is_string() && claim() == before);
+}

@@ -49,7 +49,10 @@ pub(super) async fn pin(context: &Context, change: &mut Change) -> Result<()> {
     };
     let (namespace, mut known) = (&stack.namespace, Vec::new());
     for member in stack::members(context, [namespace.as_str()].into()).await? {
-        known.extend(member.submission.image_records()?);
+        // After an automatic rollback, the fallback is the version that runs.
+        for version in member.submission.fallback()?.iter().chain([&member.submission]) {
+            known.extend(version.image_records()?);
+        }
     }
     let held: Vec<Image> = context.endpoint.get(&routes::images()).await?;
     let nodes = crate::list::nodes(context).await?.nodes;
