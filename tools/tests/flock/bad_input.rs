@@ -176,3 +176,16 @@ fn convert_and_its_errors_print_no_password() {
         assert!(said.code == 1 && !said.err.contains("hunter2"), "{said:?}");
     }
 }
+
+#[test]
+fn exec_sees_the_limits_of_its_container_and_two_scales_print_one_list() {
+    let flock = Flock::up("exec-cgroup", 1);
+    flock.import_tools();
+    for app in ["a", "b"] {
+        flock.line(&format!("run tools --name {app} -- sleep 999"));
+    }
+    let cgroups = flock.line("exec a -- cat /proc/self/cgroup");
+    assert!(cgroups.lines().any(|line| line == "0::/"), "{cgroups}");
+    let outcomes = flock.json(&["scale", "a=0", "b=0", "--detach"]);
+    assert_eq!(outcomes.as_array().map(Vec::len), Some(2), "{outcomes}");
+}
