@@ -96,7 +96,7 @@ impl Ipmi {
         let says = |texts: &[&str]| texts.iter().any(|text| cause.contains(text));
         if says(&["RAKP 2 HMAC is invalid", "unauthorized name"]) {
             Error::Login { bmc, user }
-        } else if says(&["unauthorized role", "Insufficient privilege", "Set Session Privilege"]) {
+        } else if says(&["unauthorized role", "Insufficient privilege", "OPERATOR failed"]) {
             Error::Privilege { bmc, user, action }
         } else if says(&["Get Auth Capabilities error"]) && !says(&["Address lookup"]) {
             Error::NoIpmi { bmc }
@@ -124,8 +124,8 @@ async fn output_within(mut command: Command, timeout: Duration) -> io::Result<Op
 
 /// Drops what `ipmitool -v` prints while it probes a BMC that works.
 fn cause(output: &str) -> String {
-    const NOISE: [&str; 6] =
-        ["IANA", "Running Get", "Invalid completion", "Discovered IPMB", "PICMG", "VSO"];
+    const NOISE: [&str; 7] =
+        ["IANA", "Running Get", "Invalid completion", "Discovered IPMB", "HPM", "PICMG", "VSO"];
     let lines = output.lines().map(str::trim).filter(|line| !line.is_empty());
     let lines = lines.filter(|line| !NOISE.iter().any(|noise| line.contains(noise)));
     Vec::from_iter(lines).join("; ")
