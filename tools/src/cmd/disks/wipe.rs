@@ -43,7 +43,7 @@ pub(super) async fn run(context: &Context, format: Format, args: &Wipe) -> Resul
             let names = Vec::from_iter(plan.disks.iter().map(|disk| disk.name.as_str()));
             match result {
                 Ok(()) => context.note(format!("{}: wiped {}", plan.node, names.join(", "))),
-                Err(error) => errors.push(format!("node {} is not wiped: {error:#}", plan.node)),
+                Err(error) => errors.push(format!("cannot wipe node {}: {error:#}", plan.node)),
             }
         }
     }

@@ -43,7 +43,7 @@ pub(super) async fn when_allowed(
             order().await;
             Ok(())
         }
-        result => result.context("no power was cut; --force cuts it regardless"),
+        result => result.context("no power was cut (--force overrides this)"),
     }
 }
 
