@@ -152,7 +152,7 @@ fn twenty_names() -> impl Iterator<Item = (String, &'static str)> {
         .map(|n| (format!("h{n:02}.example.com"), if n < 2 { "10.77.0.254" } else { "10.77.0.1" }))
 }
 
-fn two_wrong_names_hold_up_no_other(flock: &Flock) {
+fn two_wrong_names_hold_up_no_other(flock: &Flock, cause: &str) {
     let routes =
         twenty_names().map(|(host, _)| format!("[[publish]]\nhost = '{host}'\nto = 8080\n"));
     let spec = hello_spec(1, &String::from_iter(routes));
@@ -168,7 +168,7 @@ fn two_wrong_names_hold_up_no_other(flock: &Flock) {
             last = states;
         }
         let all = last.as_array().unwrap();
-        let names_cause = |it: &&Value| it[0] == false && it[1].to_string().contains("10.77.0.254");
+        let names_cause = |it: &&Value| it[0] == false && it[1].to_string().contains(cause);
         let issued = all.iter().filter(|it| **it == json!([true, []])).count();
         (issued, all.iter().filter(names_cause).count()) == (18, 2)
     });
@@ -179,7 +179,7 @@ fn names_with_wrong_dns_hold_up_no_other_at_pebble() {
     let flock = Flock::up("acme-many", 1);
     let pebble = pebble(&flock, &[]);
     twenty_names().for_each(|(host, address)| pebble.point(&host, address).unwrap());
-    two_wrong_names_hold_up_no_other(&flock);
+    two_wrong_names_hold_up_no_other(&flock, "resolves to 10.77.0.254");
 }
 
 #[test]
@@ -187,5 +187,6 @@ fn names_with_wrong_dns_hold_up_no_other_at_step_ca() {
     let flock = Flock::up("acme-step", 1);
     let hosts = twenty_names().map(|(host, address)| format!("{address} {host}\n"));
     let _caddy = step_ca(&flock, &String::from_iter(hosts));
-    two_wrong_names_hold_up_no_other(&flock);
+    // This CA does not say which address it has tried.
+    two_wrong_names_hold_up_no_other(&flock, "check its DNS record");
 }

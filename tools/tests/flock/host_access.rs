@@ -164,10 +164,9 @@ fn api_opens_one_port_of_the_own_node_whatever_the_rules_of_the_app_say() {
     };
     let server = crate::trust::beside_n1(&flock, |_| std::net::TcpListener::bind("0.0.0.0:8099"));
     assert!(!is_refused("ops/granted", "10.77.0.1:7402"));
-    let trace = |app, to| flock.say(&["flock", "net", "trace", app, to]).code;
-    assert_eq!(trace("ops/granted", "10.77.0.1:7402"), 0);
-    assert_ne!(trace("ops/granted", "10.77.0.2:7402"), 0);
-    assert_ne!(trace("ops/plain", "10.77.0.1:7402"), 0);
+    let passes = |app, to| flock.json(&["flock", "net", "trace", app, to])["passes"] == true;
+    assert!(passes("ops/granted", "10.77.0.1:7402"));
+    assert!(!passes("ops/granted", "10.77.0.2:7402") && !passes("ops/plain", "10.77.0.1:7402"));
     for (app, address) in [
         ("ops/granted", "10.77.0.1:8099"),
         ("ops/granted", "10.77.0.2:7402"),

@@ -227,7 +227,7 @@ fn the_mounted_files_that_run_after_a_failed_edit_are_no_change() {
     let flock = Flock::up("content-back", 1);
     flock.import_tools();
     let compose = "name: shop\nservices:\n  web:\n    image: tools\n    restart: always\n    \
-        command: [sh, -c, 'grep -q good /site/state && exec sleep 999']\n    \
+        command: [sh, -c, 'read s </site/state; test $$s = good && exec sleep 999']\n    \
         stop_grace_period: 0s\n    volumes: ['./site:/site:ro']\n    \
         deploy: {update_config: {monitor: 2s, failure_action: rollback}}\n";
     std::fs::create_dir(flock.path("site")).unwrap();

@@ -141,7 +141,10 @@ mod tests {
     fn a_missing_port_fails_a_trial_but_not_the_boot_of_a_bond() {
         let text = "ethernet=a\nname=eth9\nethernet=b\nmac=*:01\nbond=bond0\nlower=a\nlower=b";
         let error = devices(text, true).unwrap_err().to_string();
-        assert!(error.contains("ethernets.a") && error.contains("eth0 (02:00:00:00:00:00, igb)"));
+        assert!(
+            error.contains("ethernets.a")
+                && error.contains("eth0 (02:00:00:00:00:00, igb, 0000:3b:00.0)")
+        );
         assert_eq!(devices(text, false).unwrap()[1].interface.lower, ["eth1"]);
         assert!(devices("ethernet=a\nname=eth9\nbond=bond0\nlower=a", false).is_err());
     }

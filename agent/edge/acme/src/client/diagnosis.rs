@@ -45,7 +45,9 @@ pub(super) fn challenge(job: &Job, challenge: &Value) -> Failure {
             "{host} resolves to {ip}, which is not a node of this flock and does not forward port {port} to one"
         ),
         Some(ip) => format!("the CA cannot reach the ingress at {ip}, port {port}"),
-        None => format!("the CA cannot reach the ingress at {host}, port {port}"),
+        None => format!(
+            "the CA cannot reach the ingress at {host}, port {port}; check its DNS record and the firewall"
+        ),
     };
     failure.message = format!("{cause} ({detail})");
     failure
