@@ -60,6 +60,14 @@ impl Code {
     }
 }
 
+/// Whether a node could not be reached, or its connection broke during the request. A command that
+/// only watches can then go on through another.
+#[must_use]
+pub fn is_connection_lost(error: &anyhow::Error) -> bool {
+    Code::of(error) == Code::Unreachable
+        || error.chain().any(|it| matches!(it.downcast_ref(), Some(Error::Request { .. })))
+}
+
 /// An error that carries its exit code.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
@@ -148,5 +156,13 @@ mod tests {
             assert_eq!(code.number(true), code as u8, "{error:#}");
         }
         assert_eq!((Code::Undone.number(false), Code::Paused.number(false)), (3, 4));
+    }
+
+    #[test]
+    fn a_connection_that_breaks_during_a_request_is_lost_too() {
+        let (endpoint, what, reason) = Default::default();
+        let broken = anyhow::Error::from(Error::Request { endpoint, what, reason });
+        assert!(is_connection_lost(&broken.context("cannot watch")));
+        assert!(!is_connection_lost(&missing("no app default/web")));
     }
 }

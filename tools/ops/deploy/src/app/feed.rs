@@ -1,6 +1,7 @@
 //! One watch stream for all the rollouts of a namespace that a command waits for. A node admits
 //! only so many connections of one client.
 
+use ops_context::failure::is_connection_lost;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -98,7 +99,7 @@ impl Feed {
                 return Err(failure(Code::Forbidden, message.to_owned()));
             }
             match result {
-                Err(error) if Code::of(&error) != Code::Unreachable => return Err(error),
+                Err(error) if !is_connection_lost(&error) => return Err(error),
                 _ => context.fail_over(deadline).await?,
             }
         }

@@ -3,6 +3,7 @@
 use super::feed::Feed;
 use super::stack::Member;
 use super::verdict::{self, State};
+use ops_context::failure::is_connection_lost;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,6 @@ use super::stop::{gone, stop_program};
 use super::trial::{CRASHES_MAX, Trial};
 use crate::specs::from_image;
 use ops_context::context::{Context, split_namespace};
-use ops_context::failure::Code;
 use ops_objects::pod::logs;
 
 /// The number of log lines shown for a crashed container.
@@ -110,7 +110,7 @@ pub async fn wait_from(
                 return Ok(outcome);
             }
             Ok(None) => {}
-            Err(error) if Code::of(&error) != Code::Unreachable => return Err(error),
+            Err(error) if !is_connection_lost(&error) => return Err(error),
             Err(_) => {
                 drop(permit);
                 context.fail_over(deadline).await?;

@@ -1,5 +1,6 @@
 //! Hands a release to the flock, follows it, and deletes it when it is over.
 
+use ops_context::failure::is_connection_lost;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
@@ -15,7 +16,6 @@ use super::local::LocalRun;
 use super::stage::StagedRelease;
 use crate::app::deleters;
 use ops_context::context::Context;
-use ops_context::failure::Code;
 use ops_context::lease;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -153,7 +153,7 @@ impl Run {
         let began = Instant::now();
         loop {
             match self.poll(&context.after_failover()).await {
-                Err(error) if Code::of(&error) == Code::Unreachable => {
+                Err(error) if is_connection_lost(&error) => {
                     context.fail_over(began + time.max(FAILOVER_TIME)).await?;
                     continue;
                 }
