@@ -379,7 +379,6 @@ fn start(
         relays: Arc::default(),
         machine: machine_state,
         replacing: Arc::default(),
-        awaited: Arc::default(),
         backups: Arc::default(),
         monitor: Arc::default(),
         replicas: replicas.clone(),

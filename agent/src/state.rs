@@ -35,8 +35,6 @@ pub(crate) struct ServerState {
     /// The volumes whose files a restore or an import is replacing. A handover holds the lock, so
     /// that the two never rename the same directory.
     pub(crate) replacing: Arc<tokio::sync::Mutex<BTreeSet<sched::Owner>>>,
-    /// The volumes for which a command has waited so long that their backup has to make way.
-    pub(crate) awaited: Arc<tokio::sync::Mutex<BTreeSet<sched::Owner>>>,
     /// Gives the pod that runs restic to one task at a time.
     pub(crate) backups: Arc<crate::backups::Turns>,
     pub(crate) monitor: Arc<MonitorState>,

@@ -29,6 +29,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) struct Turns {
     turn: Arc<tokio::sync::Mutex<()>>,
     current: Mutex<Weak<Pod>>,
+    /// The volumes for which a command has waited so long that their backup has to make way.
+    pub(crate) awaited: tokio::sync::Mutex<compact::BTreeSet<sched::Owner>>,
 }
 
 impl Turns {

@@ -77,7 +77,7 @@ pub(super) async fn back_up(
     let item = backup::item_of(owner);
     let volume = Volume::open(&shared.core, &shared.opener, owner).await?;
     let has_writers = lock(&volume).await?;
-    shared.awaited.lock().await.remove(owner);
+    shared.backups.awaited.lock().await.remove(owner);
     let source = async {
         let history = history(shared, &volume, dump_in_doubt).await?;
         let source = prepare(shared, &volume, has_writers, settings.live.contains(&item), &history);
@@ -242,7 +242,7 @@ async fn until_others_wait_for_holes(
 /// Ends when the backup cannot go on.
 async fn watch(shared: &ServerState, owner: &Owner, view: &View) -> Result<(), BackupError> {
     loop {
-        if shared.awaited.lock().await.remove(owner) && view.pause.is_none() {
+        if shared.backups.awaited.lock().await.remove(owner) && view.pause.is_none() {
             return Err(BackupError::Yielded);
         }
         view.check().await?;

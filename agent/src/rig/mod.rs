@@ -261,7 +261,6 @@ impl Rig {
             relays: Arc::default(),
             machine: Arc::default(),
             replacing: Arc::default(),
-            awaited: Arc::default(),
             backups: Arc::default(),
             monitor: Arc::default(),
             replicas: Arc::default(),

@@ -37,7 +37,7 @@ fn busybox() -> Result<Archive> {
     Ok(files)
 }
 
-/// The kernel and the initramfs of the rack set, with the test's own programs. It is built in `out`.
+/// The kernel and the initramfs of the rack set, built in `out`, with the test's own programs.
 fn rack_image(env: &crate::Env, out: &Path) -> Result<(PathBuf, Vec<u8>)> {
     super::rack::build(env, out, images::BuildOptions::default())?;
     let own = env.node.clone().context("no quelead")?;

@@ -27,7 +27,7 @@ pub enum NodeAction {
     },
     /// List the hardware of nodes
     ///
-    /// `-o wide` adds CPU models, firmware versions and PCI cards; `-o json` has each disk and port.
+    /// `-o wide` adds CPU models, firmware versions and PCI cards; `-o json` has all details.
     Inventory {
         /// Select nodes by their labels (rack=r3)
         #[arg(short = 'l', long, value_name = "LABELS", value_parser = crate::text::selector)]

@@ -66,7 +66,7 @@ impl Files for ServerState {
                 locked => return Ok(locked?),
             }
             if began.elapsed() >= YIELD_AFTER {
-                self.awaited.lock().await.insert(owner.clone());
+                self.backups.awaited.lock().await.insert(owner.clone());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
