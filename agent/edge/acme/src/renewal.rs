@@ -237,6 +237,11 @@ impl Renewal {
 
     /// The next task, if the shell is `idle`. Its events go to [`Self::handle`].
     pub(crate) fn next_task(&mut self, cx: &Context<'_>, idle: bool) -> Option<Task> {
+        // Otherwise the others would wait for an order that has ended with the agent.
+        if idle && self.attempt.as_ref().is_some_and(|(it, by, _)| it.running && by == cx.me) {
+            let message = format!("the order was interrupted by a restart of node {}", cx.me);
+            self.handle(cx, Event::Failed(Failure { message, ..Failure::default() }));
+        }
         let duty = cx.duty();
         let (rank, standby_s) = duty.position(cx.me).zip(duty.delay_s(cx.me, TAKEOVER_S))?;
         let failures = self.attempt().map_or(0, |attempt| attempt.count);

@@ -382,3 +382,21 @@ fn renewals_go_on_while_any_one_node_is_dead_hangs_or_cannot_reach_the_ca() {
         }
     }
 }
+
+#[test]
+fn an_order_that_a_restart_has_ended_is_repeated_within_a_minute() {
+    for nodes in 1..4 {
+        let mut world = World::new(nodes);
+        world.ca.slow = true;
+        while world.nodes.iter().all(|node| node.task.is_none()) {
+            world.now_s += 1;
+            (0..world.nodes.len()).for_each(|index| _ = world.step(index));
+        }
+        world.gossip();
+        world.restart_all();
+        world.nodes.iter_mut().for_each(|node| node.task = None);
+        world.ca.slow = false;
+        world.run(60);
+        assert_eq!(world.served(), ["certificate 1"], "{nodes} nodes");
+    }
+}
