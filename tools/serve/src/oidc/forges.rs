@@ -93,7 +93,7 @@ impl CiRule {
     fn mismatch<'a>(&self, job: &'a Job<'_>) -> Option<(&'static str, &'a str)> {
         let has_event = match &self.events {
             Some(events) => events.iter().any(|it| it == job.event),
-            None => job.event.is_empty() || EVENTS.contains(&job.event),
+            None => EVENTS.contains(&job.event),
         };
         let is_other = |id: &Option<Id>, own| id.as_ref().is_some_and(|id| !id.is(own));
         let differs = |text: &Option<String>, own| text.as_deref().is_some_and(|it| it != own);
@@ -159,7 +159,7 @@ impl Forges {
             let near = self.rules.iter().filter(|rule| rule.names(&claims));
             return Err(unauthorized(match near.filter_map(|rule| rule.mismatch(&job)).next() {
                 Some((key, own)) => format!(
-                    "the [[ci]] rule for {:?} does not admit this job: its `{key}` lacks {own:?}",
+                    "the [[ci]] rule for {:?} does not admit this job: the job has {own:?}, which the rule's `{key}` does not allow",
                     job.repository
                 ),
                 None => format!(
@@ -204,11 +204,13 @@ mod tests {
         let [issuer, audience, repository, branch, role] =
             ["https://forge", "quelea", "acme/shop", "main", "shop"].map(String::from);
         let rule = CiRule { issuer, audience, repository, branch, role, ..CiRule::default() };
-        let github = json!({ "repository": "acme/shop", "ref": "refs/heads/main" });
-        let gitlab = json!({ "project_path": "acme/shop", "ref": "main", "ref_type": "branch" });
+        let github =
+            json!({ "repository": "acme/shop", "ref": "refs/heads/main", "event_name": "push" });
+        let gitlab = json!({ "project_path": "acme/shop", "ref": "main", "ref_type": "branch", "pipeline_source": "push" });
         for (base, key, value, is_match) in [
             (&github, "event_name", json!("push"), true),
             (&github, "aud", json!(["other", "quelea"]), true),
+            (&github, "event_name", json!(null), false),
             (&github, "aud", json!("other"), false),
             (&github, "aud", json!(null), false),
             (&github, "iss", json!("https://forge/"), false),

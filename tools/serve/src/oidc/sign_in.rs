@@ -191,7 +191,8 @@ fn member(
     // Entra ID calls it `xms_edov`.
     if groups_claim == "email" && !is(true) && claims["xms_edov"] != true {
         return Err(forbidden(format!(
-            "the provider has not verified the e-mail address of {person}, so it gives no role"
+            "the provider has not verified the e-mail address {}, so it gives no role",
+            claims["email"]
         )));
     }
     let found = claim(claims, groups_claim);

@@ -222,7 +222,7 @@ fn a_job_signs_in_with_its_forges_token_and_tokens_outlast_the_provider() {
         let now_s = setup::host::wall_ms() / 1000;
         let claims = json!({
             "iss": issuer, "aud": "quelea", "sub": "job", "iat": now_s, "exp": now_s + 600,
-            "repository": "acme/shop", "ref": "refs/heads/main", "actor": "ann",
+            "repository": "acme/shop", "ref": "refs/heads/main", "actor": "ann", "event_name": "push",
         });
         let session = |token: &str| service.client(token).get("/api/v1/session");
         let job = signed(&key(1), &claims);
