@@ -132,3 +132,15 @@ fn an_administrator_forgets_a_dead_node() {
     });
     eventually("it is gone", || !flock.line("node ls").contains("n3"));
 }
+
+#[test]
+fn of_concurrent_additions_of_one_operator_only_one_succeeds() {
+    let flock = Flock::up("same-name", 1);
+    let add = |dir| {
+        let mut command =
+            flock.command(&["flock", "operator", "add", "same", "--out", &flock.path(dir)]);
+        command.stderr(std::process::Stdio::null()).spawn().unwrap()
+    };
+    let results = ["a", "b", "c"].map(add).map(|mut child| child.wait().unwrap().success());
+    assert_eq!(results.iter().filter(|it| **it).count(), 1);
+}

@@ -102,7 +102,8 @@ fn advise(context: &Context, departure: &Departure) {
     for role in service_roles {
         context.note(format!(
             "{name} could copy the key of the role {role} of `quelea serve`. Replace it: run `quelea \
-             flock operator rm {role}`, add it again with `quelea flock operator add`, repeat `quelea \
+             flock operator rm {role}`, delete its directory, add it again with `quelea flock operator \
+             add` and the rights that `quelea flock operator ls` shows now, repeat `quelea \
              serve install`, and make its tokens anew."
         ));
     }

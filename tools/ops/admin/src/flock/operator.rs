@@ -157,6 +157,9 @@ pub async fn enrol(
     out: &Path,
     terms: &Terms,
 ) -> Result<View> {
+    // Of concurrent commands with one name, each would replace the key of the one before it.
+    let authority = context.issuer().await?.dir().join("ca.pem");
+    let _lock = std::fs::File::open(authority).inspect(|file| drop(file.lock()));
     let (bundle, current) = lookup(context, name).await?;
     if current.is_some() {
         bail!(
