@@ -26,12 +26,13 @@ impl Turn<'_> {
             return;
         }
         let is_cold_start = self.view.cold_start_share(app, spec).is_some();
-        for claim in self.view.claims_of(key) {
-            let pod = &*claim.record;
-            let Some(slot) = slots.get_mut(&pod.slot).filter(|it| !it.offered) else { continue };
-            if self.view.is_live(pod) {
-                let history = coordination.slots.entry(pod.slot).or_default();
-                history.preferred.get_or_insert_with(|| pod.node.clone());
+        let is_due = |slot: &Slot| !slot.offered && slot.best().is_none_or(|pod| !pod.current);
+        for (number, slot) in slots.iter_mut().filter(|(_, slot)| is_due(slot)) {
+            let pods = self.view.claims_of(key).filter(|claim| claim.record.slot == *number);
+            let Some(last) = pods.max_by_key(|claim| claim.record.created_ms) else { continue };
+            if self.view.is_live(&last.record) {
+                let history = coordination.slots.entry(*number).or_default();
+                history.preferred.get_or_insert_with(|| last.record.node.clone());
             } else if is_cold_start {
                 slot.wait_until = slot.wait_until.max(self.now_us + RECHECK_US);
             }
