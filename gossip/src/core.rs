@@ -215,6 +215,13 @@ impl Gossip {
         self.swim.table.others().map(|(nid, entry)| self.swim.listed(nid, &entry.member))
     }
 
+    /// The other members with their shortest recent round trips in microseconds; 0 while
+    /// unmeasured. Unlike [`Member::rtt_us`], these do not grow when a machine is busy.
+    pub fn distances(&self) -> impl Iterator<Item = (&str, u32)> {
+        let entries = self.swim.table.others().map(|(_, entry)| entry);
+        entries.map(|it| (it.name(), if it.member.rtt_us == 0 { 0 } else { it.min_rtt_us }))
+    }
+
     /// All other members with their signatures, for a snapshot.
     pub fn roster(&self) -> impl Iterator<Item = MemberInfo> {
         self.swim.table.others().map(|(_, entry)| entry.info())

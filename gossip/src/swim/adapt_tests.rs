@@ -70,6 +70,20 @@ impl Fixture {
 }
 
 #[test]
+fn a_busy_member_stays_near_and_a_rerouted_one_becomes_far() {
+    let (mut one, nid) = (Fixture::knowing(2), Nid::of("m0"));
+    let mut min_after = |samples: &[u64]| {
+        for rtt_us in samples {
+            probe::measure(one.swim.table.touch(nid).unwrap(), *rtt_us);
+        }
+        u64::from(one.swim.table.get(nid).unwrap().min_rtt_us)
+    };
+    assert_eq!(min_after(&[90 * MS, 300]), 300);
+    assert!(min_after(&[90 * MS; 10]) < MS);
+    assert_eq!(min_after(&[90 * MS; 50]), 90 * MS);
+}
+
+#[test]
 fn ack_timeout_follows_the_measured_rtt() {
     let (mut one, nid) = (Fixture::knowing(2), Nid::of("m0"));
     assert_eq!(one.probe(nid, Some(800)), LAN.ack_min_us, "nothing is known");

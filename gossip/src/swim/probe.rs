@@ -365,9 +365,11 @@ fn back_off(entry: &mut table::Entry, longest_us: u64) {
 pub(super) fn measure(entry: &mut table::Entry, rtt_us: u64) {
     let rtt = u32::try_from(rtt_us).unwrap_or(u32::MAX).max(1);
     if entry.member.rtt_us == 0 {
-        (entry.member.rtt_us, entry.rttvar_us) = (rtt, rtt / 2);
+        (entry.member.rtt_us, entry.rttvar_us, entry.min_rtt_us) = (rtt, rtt / 2, rtt);
         return;
     }
+    // It rises slowly, in case the path has changed.
+    entry.min_rtt_us = rtt.min(entry.min_rtt_us.saturating_add(entry.min_rtt_us / 8 + 1));
     let off = entry.member.rtt_us.abs_diff(rtt);
     entry.rttvar_us = entry.rttvar_us - entry.rttvar_us / 4 + off / 4;
     entry.member.rtt_us = (entry.member.rtt_us - entry.member.rtt_us / 8 + rtt / 8).max(1);

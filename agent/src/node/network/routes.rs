@@ -101,11 +101,11 @@ impl Network {
 
     /// Follows the measured round trips, for the services that prefer near replicas.
     pub(crate) fn review_distances(&mut self, cluster: &Cluster, out: &mut Outbox) {
-        let class = |member: &gossip::Member| {
-            let farness = farness(member.rtt_us, self.farness(&member.name));
-            (farness > 0).then(|| (member.name.to_string(), farness))
+        let class = |(name, rtt_us): (&str, u32)| {
+            let farness = farness(rtt_us, self.farness(name));
+            (farness > 0).then(|| (name.to_owned(), farness))
         };
-        let far_nodes = BTreeMap::from_iter(cluster.gossip().members().filter_map(class));
+        let far_nodes = BTreeMap::from_iter(cluster.gossip().distances().filter_map(class));
         if far_nodes != self.far_nodes {
             self.far_nodes = far_nodes;
             let mut specs =

@@ -37,10 +37,12 @@ fn replicas_of_other_nodes_come_and_go_with_them_and_near_ones_are_known() {
     rig.peer("n2", &[("rack", "r1")]);
     rig.peer("n3", &[("rack", "r2")]);
     rig.up(&spec("web", "replicas = 3\n[place]\nunique = \"host\"\n[service]\nnear = true"), 3);
-    rig.until("all are known", |rig| entry(rig, "web").pods.len() == 3);
-    let mut far: Vec<u8> = entry(&rig, "web").pods.iter().map(|pod| pod.distance).collect();
-    far.sort_unstable();
-    assert_eq!(far, [0, 1, 2], "here, in this rack, elsewhere");
+    // A peer counts as far until one of its round trips was short.
+    rig.until("they are here, in this rack, and elsewhere", |rig| {
+        let mut far = Vec::from_iter(entry(rig, "web").pods.iter().map(|pod| pod.distance));
+        far.sort_unstable();
+        far == [0, 1, 2]
+    });
     rig.peers.get_mut("n3").unwrap().says(gossip::Input::Leave);
     rig.until("its node is gone", |rig| entry(rig, "web").pods.len() == 2);
 }

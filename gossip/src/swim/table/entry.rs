@@ -58,6 +58,8 @@ pub(crate) struct Entry {
     /// Where it is reached, if not at its own address.
     pub(crate) route: Option<Box<SocketAddr>>,
     pub(crate) rttvar_us: u32,
+    /// Follows the shortest round trips; valid while `member` has an RTT.
+    pub(crate) min_rtt_us: u32,
     /// The boot id of its frames, to which `window` belongs.
     pub(crate) boot: u64,
     pub(crate) changed_us: u64,
@@ -86,6 +88,7 @@ impl Entry {
             suspicion: None,
             route: None,
             rttvar_us: 0,
+            min_rtt_us: 0,
             boot: 0,
             changed_us: now_us,
             window: ReplayWindow::default(),
