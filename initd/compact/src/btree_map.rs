@@ -11,6 +11,7 @@ mod tests;
 mod traits;
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::mem;
 use std::ops::{Bound, RangeBounds};
 
@@ -41,15 +42,14 @@ struct Position {
 /// and the linker merges most copies.
 #[inline(never)]
 fn add_leaf<T>(leaves: &mut Vec<Vec<T>>, at: Position) -> Position {
-    let Some(leaf) = leaves.get_mut(at.leaf) else {
-        // Many maps have one entry.
-        leaves.push(Vec::with_capacity(1));
-        return at;
-    };
     // Keys that arrive in order leave full leaves behind.
     let kept = if at.index == LEAF_MAX { LEAF_MAX } else { LEAF_MAX / 2 };
-    let rest = leaf.split_off(kept);
-    leaves.insert(at.leaf + 1, rest);
+    let (number, new) = match leaves.get_mut(at.leaf) {
+        Some(leaf) => (at.leaf + 1, leaf.split_off(kept)),
+        // Many maps have one entry.
+        None => (0, Vec::with_capacity(1)),
+    };
+    leaves.insert(number, new);
     if at.index < kept { at } else { Position { leaf: at.leaf + 1, index: at.index - kept } }
 }
 
@@ -168,11 +168,27 @@ impl<K, V> BTreeMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some((_, others)) = self.leaves.split_last() else { return Err(Position::default()) };
-        let order = |entry: &(K, V)| entry.0.borrow().cmp(key);
-        let leaf = others.partition_point(|leaf| leaf.last().is_some_and(|it| order(it).is_lt()));
-        let position = |index| Position { leaf, index };
-        self.leaves[leaf].binary_search_by(order).map(position).map_err(position)
+        let Some(last) = self.leaves.len().checked_sub(1) else { return Err(Position::default()) };
+        // The standard searches have the comparison twice each. This loop has it once: it finds the
+        // leaf, and then the entry in it.
+        let (mut found, mut low, mut high) = (None::<usize>, 0, last);
+        loop {
+            if low == high {
+                if let Some(leaf) = found {
+                    return Err(Position { leaf, index: low });
+                }
+                (found, high, low) = (Some(low), self.leaves[low].len(), 0);
+            }
+            let middle = (low + high) / 2;
+            let leaf = found.unwrap_or(middle);
+            let entries = &self.leaves[leaf];
+            let index = if found.is_some() { middle } else { entries.len() - 1 };
+            match entries[index].0.borrow().cmp(key) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok(Position { leaf, index }),
+                Ordering::Greater => high = middle,
+            }
+        }
     }
 
     /// The start and the end of a range, which is empty if its bounds are reversed.
