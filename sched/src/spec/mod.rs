@@ -354,10 +354,11 @@ impl Spec {
 
     /// Extra pods allowed during a rollout. Two pods on the same files would corrupt them.
     pub(crate) fn surge(&self) -> u32 {
-        if self.is_exclusive() || self.kind.is_work() {
-            0
-        } else {
-            self.update.max_surge.of(self.replicas)
+        match self.update.max_surge.of(self.replicas) {
+            _ if self.is_exclusive() || self.kind.is_work() => 0,
+            0 => 0,
+            // No old pod stops before all canaries have served.
+            surge => surge.max(self.update.first().replicas),
         }
     }
 

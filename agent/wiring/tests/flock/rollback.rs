@@ -364,15 +364,17 @@ fn an_update_that_is_paused_goes_no_further() {
 
 #[test]
 fn canaries_are_alone_until_they_have_served() {
-    let mut f = settled(8);
-    let canary = "max_surge = 4\ncanary = { replicas = 2, bake = \"1m\" }";
-    f.update(&next(8, "new:1", canary));
-    f.run(50 * S);
-    let new = |f: &Flock| images(f).iter().filter(|image| *image == "new:1").count();
-    assert_eq!(new(&f), 2, "{:?}", images(&f));
-    f.run(60 * S);
-    f.whole(APP, 8);
-    assert_eq!(new(&f), 8);
+    for surge in ["max_surge = 4", "", "max_surge = 0\nmax_unavailable = 2"] {
+        let mut f = settled(8);
+        let canary = format!("{surge}\ncanary = {{ replicas = 2, bake = \"1m\" }}");
+        f.update(&next(8, "new:1", &canary));
+        f.run(50 * S);
+        let new = |f: &Flock| images(f).iter().filter(|image| *image == "new:1").count();
+        assert_eq!(new(&f), 2, "{surge}: {:?}", images(&f));
+        f.run(90 * S);
+        f.whole(APP, 8);
+        assert_eq!(new(&f), 8, "{surge}");
+    }
 }
 
 /// The first new pods all went to one node. Its promise counts only for its share, so they do not

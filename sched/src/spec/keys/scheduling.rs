@@ -241,7 +241,11 @@ pub const CANARY: Section = Section {
     what: "Canary pods: the first pods of a new version, observed before the rollout continues.",
     place: Place::Table("[update.canary]", ""),
     keys: &[
-        key("replicas", "Number of canary pods, from 1. Default: 1.", "replicas = 2"),
+        key(
+            "replicas",
+            "Number of canary pods, from 1. A lower `max_surge` other than 0 is raised to it. Default: 1.",
+            "replicas = 2",
+        ),
         key(
             "bake",
             "How long the canary pods must serve before the rollout continues, up to a day. \
@@ -296,8 +300,10 @@ pub const PARTITION: Section = Section {
         ),
         key(
             "duplicates",
-            "Whether a replica may run on both sides while the network splits the cluster into \
-             equal halves. Replicas with `local` or `named` volumes never do. Default: true.",
+            "Whether each half that reaches its tiebreaker replaces the other half's replicas when \
+             the network splits the cluster into equal halves, so that they may run twice. A \
+             majority replaces them in any case. Replicas with `local` or `named` volumes never \
+             run twice. Default: true.",
             "duplicates = false",
         ),
         key(
@@ -308,8 +314,9 @@ pub const PARTITION: Section = Section {
         ),
         key(
             "reconcile",
-            "Which pod is kept if a replica is running twice after a network partition heals. With \
-             `oldest`, the older pod is kept.",
+            "Which pod is kept if a replica is running twice after a network partition heals. The \
+             only value is `oldest`: the original is kept, unless its replacement has been ready \
+             for 20 s or has a newer version.",
             "reconcile = \"oldest\"",
         ),
     ],
