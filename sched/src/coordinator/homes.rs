@@ -6,7 +6,7 @@ use super::Slot;
 use crate::app::{App, CoordinatorState};
 use crate::spec::Spec;
 use crate::turn::Turn;
-use crate::view::AppKey;
+use crate::view::{AppKey, ClaimView};
 
 /// How soon a slot that waits for its node is looked at again.
 const RECHECK_US: u64 = 1_000_000;
@@ -27,9 +27,16 @@ impl Turn<'_> {
         }
         let is_cold_start = self.view.cold_start_share(app, spec).is_some();
         let is_due = |slot: &Slot| !slot.offered && slot.best().is_none_or(|pod| !pod.current);
-        for (number, slot) in slots.iter_mut().filter(|(_, slot)| is_due(slot)) {
-            let pods = self.view.claims_of(key).filter(|claim| claim.record.slot == *number);
-            let Some(last) = pods.max_by_key(|claim| claim.record.created_ms) else { continue };
+        let mut newest = BTreeMap::new();
+        for claim in self.view.claims_of(key) {
+            let (number, created_ms) = (claim.record.slot, claim.record.created_ms);
+            let is_older = |last: &ClaimView<'_>| last.record.created_ms <= created_ms;
+            if slots.get(&number).is_some_and(is_due) && newest.get(&number).is_none_or(is_older) {
+                newest.insert(number, claim);
+            }
+        }
+        for (number, slot) in slots.iter_mut() {
+            let Some(last) = newest.get(number) else { continue };
             if self.view.is_live(&last.record) {
                 let history = coordination.slots.entry(*number).or_default();
                 history.preferred.get_or_insert_with(|| last.record.node.clone());
