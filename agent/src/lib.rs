@@ -15,8 +15,8 @@
 //! has matched the digest in the signed spec.
 //!
 //! Placement is decided in [`sched`], and membership in [`gossip`]. This crate decides admission,
-//! tenancy and when backups run. Its modules form layers, which `cargo xtask deps` checks: the
-//! base, `node`, background work, `api`, and start-up.
+//! tenancy and when backups run. Its modules form layers, which `cargo xtask test deps` checks:
+//! the base, `node`, background work, `api`, and start-up.
 
 #[cfg(test)]
 #[macro_use]

@@ -279,7 +279,8 @@ impl Network {
         if now_us < self.peers_paused_until_us || !std::mem::take(&mut self.peers_stale) {
             return;
         }
-        self.peers_paused_until_us = now_us + PEERS_PAUSE_US * (cluster.batch_factor() - 1);
+        let pause_us = PEERS_PAUSE_US * (cluster.batch_factor() - 1) + cluster.overload_pause_us();
+        self.peers_paused_until_us = now_us + pause_us;
         let me = &cluster.config.name;
         let peers =
             cluster.nodes.iter().filter(|(name, _)| *name != me).filter_map(|(name, record)| {
