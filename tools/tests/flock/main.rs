@@ -55,6 +55,7 @@ mod parity;
 mod paths;
 mod persons;
 mod pools;
+mod power;
 mod projects;
 mod reboots;
 mod registry;

@@ -91,7 +91,7 @@ pub async fn one(
 }
 
 /// A new kernel starts with empty memory.
-async fn has_volumes_in_memory(context: &Context, node: &Node) -> Result<bool> {
+pub(super) async fn has_volumes_in_memory(context: &Context, node: &Node) -> Result<bool> {
     if node.installed || node.boot_state == "disk" {
         return Ok(false);
     }

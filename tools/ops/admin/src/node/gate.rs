@@ -44,6 +44,8 @@ pub struct Terms {
 pub struct Gate {
     pub terms: Terms,
     default_away_s: Option<u64>,
+    /// The lease from the order on, if that can take effect after the command has ended.
+    order_lease_s: Option<u64>,
     down_max: usize,
     /// The nodes that have passed and are not back.
     down: RefCell<BTreeSet<String>>,
@@ -69,6 +71,7 @@ impl Gate {
         Self {
             terms,
             default_away_s: None,
+            order_lease_s: None,
             down_max: usize::MAX,
             down: RefCell::default(),
             is_closed: Cell::new(false),
@@ -80,6 +83,12 @@ impl Gate {
     #[must_use]
     pub fn for_wave(terms: Terms, down_max: usize) -> Self {
         Self { down_max, ..Self::for_reboot(terms) }
+    }
+
+    /// For an order that may take effect this much later, even if the command is interrupted.
+    #[must_use]
+    pub fn with_late_order(self, seconds: u64) -> Self {
+        Self { order_lease_s: Some(seconds), ..self }
     }
 
     /// A node's turn has ended. After a failure no further node passes.
@@ -122,17 +131,22 @@ impl Gate {
         }
         let work = async {
             self.request(&leases, LEASE_S).await?;
-            let pass = async {
+            let turn = async {
                 self.await_turn(context, nodes, &leases).await?;
-                let _permit = self.orders.acquire().await?;
+                let permit = self.orders.acquire().await?;
                 ensure!(!self.is_closed.get(), GateClosed);
-                Box::pin(order).await
+                Ok(permit)
             };
-            tokio::select! {
-                result = pass => result,
-                _ = join_all(leases.chunks(1).map(|lease| self.renew(lease))), if !leases.is_empty()
-                    => unreachable!("renewals never end"),
-            }
+            let Some(lease_s) = self.order_lease_s else {
+                let pass = async {
+                    let _permit = turn.await?;
+                    Box::pin(order).await
+                };
+                return self.renewing(&leases, pass).await;
+            };
+            let _permit = self.renewing(&leases, turn).await?;
+            self.request(&leases, lease_s).await?;
+            Box::pin(order).await
         };
         let result = Box::pin(work).await;
         if result.is_err() {
@@ -151,6 +165,14 @@ impl Gate {
             ..Availability::default()
         };
         join_all(leases.iter().map(|lease| lease.put(&wish))).await.into_iter().collect()
+    }
+
+    async fn renewing<T>(&self, leases: &[Lease<'_>], work: impl Future<Output = T>) -> T {
+        tokio::select! {
+            result = work => result,
+            _ = join_all(leases.chunks(1).map(|lease| self.renew(lease))), if !leases.is_empty()
+                => unreachable!("renewals never end"),
+        }
     }
 
     async fn renew(&self, leases: &[Lease<'_>]) {

@@ -13,7 +13,7 @@ use hyper::{Method, Response};
 use quelea_http::{Stream, Url};
 use rustls::pki_types::ServerName;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
@@ -26,6 +26,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// A longer chain is refused. Some services redirect to add or drop a final slash.
 const REDIRECTS_MAX: usize = 3;
+const RETRIES_MAX: usize = 4;
+const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) struct Request<'a> {
     /// For errors.
@@ -89,8 +91,19 @@ impl Service {
         Zeroizing::new(quelea_http::basic_auth(&login))
     }
 
-    /// Follows links and redirects only within this service, because each request has the password.
+    /// Repeats a request that the service is too busy for.
     pub(super) async fn send(&self, request: &Request<'_>) -> Result<Resource, Error> {
+        for _ in 0..RETRIES_MAX {
+            match self.follow(request).await {
+                Err(Error::Refusal { status: 503, .. }) => sleep(RETRY_AFTER).await,
+                other => return other,
+            }
+        }
+        self.follow(request).await
+    }
+
+    /// Follows links and redirects only within this service, because each request has the password.
+    async fn follow(&self, request: &Request<'_>) -> Result<Resource, Error> {
         let base = Url::parse(&format!("https://{}/", self.name()));
         let base = base.map_err(|_| self.invalid("address"))?;
         let (mut url, mut link) = (base.clone(), request.path.to_owned());

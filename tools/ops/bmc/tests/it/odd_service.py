@@ -22,6 +22,9 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
         if habit == "no redfish":
             self.answer(404)
+        elif habit == "busy once":
+            pathlib.Path("habit").write_text("")
+            self.answer(503)
         elif habit == "sends elsewhere":
             self.answer(307, Location="https://127.0.0.2" + self.path)
         elif habit == "quotes the login":

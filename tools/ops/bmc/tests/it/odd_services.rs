@@ -15,8 +15,8 @@ fn lab(test: &str, habit: &str) -> (Lab, Access) {
 }
 
 #[test]
-fn redirects_and_weak_etags_work_and_a_missing_privilege_is_named() {
-    let (lab, access) = lab("odd-habits", "");
+fn retries_redirects_and_weak_etags_work_and_a_missing_privilege_is_named() {
+    let (lab, access) = lab("odd-habits", "busy once");
     run(async {
         let (bmc, power) = lab.connect(&access).await;
         assert_eq!(power, Power::On, "a machine that is powering off may still run");

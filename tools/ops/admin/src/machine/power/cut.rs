@@ -4,10 +4,15 @@
 use anyhow::{Context as _, Result, ensure};
 use client::types::Node;
 
+use super::super::rolling::has_volumes_in_memory;
 use super::targets::find_flock;
 use crate::node::gate::{Gate, Terms};
 use crate::node::select;
-use ops_context::context::Target;
+use ops_context::context::{Context, Target};
+use ops_deploy::list::{self, is_machine};
+
+/// A BMC may act on a request this long after the command has stopped waiting for it.
+const LATE_CUT_S: u64 = 120;
 
 /// Gives `order` once the machines with these names can be spared together, or with `--force`.
 ///
@@ -21,6 +26,7 @@ pub(super) async fn when_allowed(
     mut order: impl AsyncFnMut(),
 ) -> Result<()> {
     if names.is_empty() {
+        order().await;
         return Ok(());
     }
     // Even with --force the gate is told, so that the flock learns of the planned absence.
@@ -29,14 +35,24 @@ pub(super) async fn when_allowed(
             "the disruption gate cannot be asked without a running node (--node chooses another)",
         )?;
         let live = live_nodes(names, nodes, terms.force)?;
+        if !terms.force {
+            check_volumes(&context, &live).await?;
+        }
         let gate = if comes_back { Gate::for_reboot(terms) } else { Gate::for_poweroff(terms) };
         let order = async {
+            if !terms.force {
+                let mut back = live_nodes(names, list::nodes(&context).await?.nodes, false)?;
+                back.retain(|node| live.iter().all(|it| it.name != node.name));
+                let names = select::names(&back);
+                ensure!(back.is_empty(), "{names} came back meanwhile; repeat the command");
+            }
             order().await;
             Ok(())
         };
+        let gate = gate.with_late_order(terms.timeout_s + LATE_CUT_S);
         gate.pass_together(&context, &live, order).await
     };
-    // The order cannot fail, so after an error it is still to be given.
+    // No error follows the order, so after one it is still to be given.
     match gated.await {
         Err(error) if terms.force => {
             target.reporter.warn(&format!("cutting the power all the same: {error:#}"));
@@ -45,6 +61,17 @@ pub(super) async fn when_allowed(
         }
         result => result.context("no power was cut (--force overrides this)"),
     }
+}
+
+async fn check_volumes(context: &Context, nodes: &[Node]) -> Result<()> {
+    for node in nodes.iter().filter(|node| is_machine(node)) {
+        ensure!(
+            !has_volumes_in_memory(context, node).await?,
+            "node {0} has no state disk, so its volumes would be lost; `quelea node drain {0}` moves them",
+            node.name
+        );
+    }
+    Ok(())
 }
 
 /// The nodes that have to pass the gate. A machine that the flock does not know may run in another
