@@ -100,13 +100,14 @@ pub struct Wipe {
     /// Node name
     #[arg(value_name = "NODE", required_unless_present = "selector")]
     pub target: Option<String>,
-    /// Serial numbers of disks to erase at once; the device name only for a disk that has none
+    /// Serial numbers of disks to erase at once; the device name only for a disk that has none, or
+    /// for one of several NVMe namespaces
     #[arg(value_name = "SERIAL", conflicts_with_all = ["filter", "dry_run"])]
     pub disks: Vec<String>,
     /// Instead, select nodes by their labels (rack=r3); those that are down are passed over
     #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "target", value_parser = crate::text::selector)]
     pub selector: Option<Selector>,
-    /// Only the disks that match (kind=hdd,size>=2T,model=seagate)
+    /// Only the disks that match (kind=hdd,size>=2T,model=st4000)
     #[arg(long = "disk", value_name = "FILTER")]
     pub filter: Option<String>,
     /// List the disks, and erase none

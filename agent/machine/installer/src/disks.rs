@@ -19,6 +19,8 @@ pub(crate) const NODE_STATE: &str = "a node's state";
 const END_BYTES: u64 = 2 << 20;
 /// ext4's first backup superblock, from which a state disk would still be recognised.
 const BACKUP_AT: u64 = 128 << 20;
+/// Where Ceph keeps copies of a BlueStore label.
+const CEPH_LABELS_AT: [u64; 4] = [1 << 30, 10 << 30, 100 << 30, 1000 << 30];
 
 /// `quelea node disk wipe` recognises Quelea's own data by these words, also those of older nodes.
 fn describe(content: &Content) -> String {
@@ -68,6 +70,9 @@ pub fn list(state_device: &str) -> Vec<Disk> {
                 Vec::from_iter(parts.iter().map(|it| describe(&it.content))).join("; ")
             );
         }
+        if whole.read_only {
+            contents += ", read-only";
+        }
         let mirror = parts.iter().find_map(|part| mirror::role(mirror::STATE, &part.name));
         let has_state = parts.iter().chain([&whole]).any(|it| it.name == state_device);
         let is_own = esp.is_some_and(|esp| Some(esp.id) == own);
@@ -112,11 +117,16 @@ pub(crate) fn names(disks: &[Disk]) -> String {
     }
 }
 
-/// The disk with this serial number. Only one that has none goes by its device name, because names
-/// change between boots.
+/// The disk with this serial number. Names change between boots, so only a disk without one goes by
+/// its device name, and an NVMe namespace that shares its drive's.
 pub fn find<'a>(disks: &'a [Disk], wanted: &str) -> Result<&'a Disk> {
-    let is_it =
-        |disk: &&Disk| wanted == if disk.serial.is_empty() { &disk.name } else { &disk.serial };
+    let is_namespace = |disk: &Disk| {
+        disk.kind == "nvme" && disks.iter().filter(|it| it.serial == disk.serial).count() > 1
+    };
+    let is_it = |disk: &&Disk| match disk.serial.as_str() {
+        "" => wanted == disk.name,
+        serial => wanted == serial || (wanted == disk.name && is_namespace(disk)),
+    };
     let (mut found, wanted) = (disks.iter().filter(is_it), wanted.to_owned());
     match (found.next(), found.next()) {
         (Some(disk), None) => Ok(disk),
@@ -169,20 +179,46 @@ pub(crate) fn reread(disk: &str, file: &File) -> Result<()> {
 pub fn wipe(disks: &[String]) -> Result<()> {
     let claimed: Vec<File> = disks.iter().map(|disk| claim(disk)).collect::<Result<_>>()?;
     let all = scan::all();
-    for (disk, file) in disks.iter().zip(claimed) {
-        let mut parts: Vec<&Candidate> =
-            all.iter().filter(|it| it.parent.as_ref().unwrap_or(&it.name) == disk).collect();
-        // The table goes last, so that an interrupted wipe still finds the partitions.
-        parts.stable_sort_by_key(|part| part.whole);
-        for part in parts {
-            let start = scan::attribute(&part.name, "start").and_then(|it| it.parse::<u64>().ok());
-            let len = END_BYTES.min(part.bytes);
-            let places = [part.bytes - len, BACKUP_AT.min(part.bytes - len), 0];
-            let erase =
-                |at: u64| file.zero(start.unwrap_or(0) * 512 + at, len).and_then(|()| file.flush());
-            places.into_iter().try_for_each(erase).map_err(Error::disk("erase", disk))?;
-        }
-        reread(disk, &file)?;
+    for (done, (disk, file)) in disks.iter().zip(claimed).enumerate() {
+        erase(disk, &file, &all).map_err(|error| match done {
+            0 => error,
+            _ => Error::PartlyWiped { wiped: disks[..done].join(", "), cause: error.into() },
+        })?;
     }
     Ok(())
+}
+
+fn erase(disk: &str, file: &File, all: &[Candidate]) -> Result<()> {
+    let mut parts: Vec<&Candidate> =
+        all.iter().filter(|it| it.parent.as_ref().unwrap_or(&it.name) == disk).collect();
+    // The table goes last, so that an interrupted wipe still finds the partitions.
+    parts.stable_sort_by_key(|part| part.whole);
+    for part in parts {
+        let start = scan::attribute(&part.name, "start").and_then(|it| it.parse::<u64>().ok());
+        let len = END_BYTES.min(part.bytes);
+        let end = part.bytes - len;
+        let labels = CEPH_LABELS_AT.into_iter().filter(|at| *at < end);
+        let zero =
+            |at: u64| file.zero(start.unwrap_or(0) * 512 + at, len).and_then(|()| file.flush());
+        let mut places = labels.chain([end, BACKUP_AT.min(end), 0]);
+        places.try_for_each(zero).map_err(Error::disk("erase", disk))?;
+    }
+    reread(disk, file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_namespaces_and_disks_without_a_serial_number_go_by_name() {
+        let disks = ["nvme0n1 N", "nvme0n2 N", "nvme1n1 M", "sda S", "sdb S", "vda "].map(|text| {
+            let (name, serial) = text.split_once(' ').unwrap();
+            let kind = if name.starts_with("nvme") { "nvme" } else { "hdd" }.into();
+            Disk { name: name.into(), serial: serial.into(), kind, ..Disk::default() }
+        });
+        let found = ["nvme0n2", "M", "vda", "N", "nvme1n1", "sdb", ""]
+            .map(|wanted| find(&disks, wanted).map_or("", |disk| &disk.name));
+        assert_eq!(found, ["nvme0n2", "nvme1n1", "vda", "", "", "", ""]);
+    }
 }

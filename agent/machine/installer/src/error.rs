@@ -2,14 +2,16 @@
 
 use std::io;
 
-/// Why an installation, a wipe or a repair did not happen. Only `Disk`, `Io` and `Unrepaired` may
-/// follow a write. `found` describes the machine's disks.
+/// Why an installation, a wipe or a repair did not happen. Only `Disk`, `Io`, `PartlyWiped` and
+/// `Unrepaired` may follow a write. `found` describes the machine's disks.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     #[error("no disk has the serial number {wanted}: {found}")]
     NoSuchDisk { wanted: String, found: String },
-    #[error("several disks have the serial number {wanted}; detach all but one: {found}")]
+    #[error(
+        "several disks have the serial number {wanted}; detach all but one, or give the device name of an NVMe namespace: {found}"
+    )]
     AmbiguousDisk { wanted: String, found: String },
     #[error("name one disk, or two different ones for a mirror")]
     DiskCount,
@@ -122,6 +124,8 @@ pub enum Error {
     PoolKey,
     #[error("the kernel's random number generator failed")]
     Random,
+    #[error("{cause}; only {wiped} had been wiped")]
+    PartlyWiped { wiped: String, cause: Box<Error> },
     /// `op` is a verb.
     #[error("cannot {op} disk {disk}: {source}")]
     Disk { op: &'static str, disk: String, source: io::Error },

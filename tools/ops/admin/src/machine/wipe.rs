@@ -77,8 +77,10 @@ fn reason_to_keep(disk: &Disk, all: &[Disk]) -> Option<&'static str> {
         Some("it has Quelea's own data, which is wiped only by serial number")
     } else if disk.contents.contains("unreadable") {
         Some("its contents cannot be read")
+    } else if disk.contents.ends_with("read-only") {
+        Some("it is read-only")
     } else if all.iter().filter(|other| id(other) == id(disk)).count() > 1 {
-        Some("several disks have this serial number")
+        Some("several disks have this serial number; an NVMe namespace is wiped by its device name")
     } else {
         None
     }
@@ -122,6 +124,7 @@ mod tests {
             "pool 0a1b2c3d",
             "a Quelea boot medium",
             "unreadable: I/O error",
+            "a GPT, read-only",
         ] {
             assert!(is_kept(disk("sda", contents)), "{contents}");
         }
