@@ -214,7 +214,7 @@ impl Build {
         if self.options.signing.is_some() && self.set.strips_modules() {
             return Err(Error::UnsignedModules);
         }
-        if self.options.iso {
+        if self.writes(ISO, self.options.iso) {
             iso::check(&self.cmdline)?;
         }
         // Each build would contain the one before it.
@@ -250,7 +250,12 @@ impl Build {
         }
     }
 
-    /// Writes the images for USB and CD drives that are asked for, and returns their sizes.
+    /// An image that the directory has is written again, or it would boot the former build.
+    fn writes(&self, medium: &str, is_asked_for: bool) -> bool {
+        is_asked_for || self.out.join(medium).exists()
+    }
+
+    /// Writes the images for USB and CD drives, and returns their sizes.
     fn write_media(&self) -> Result<Vec<(String, u64)>> {
         type Write = fn(&BootDir, &Path) -> Result<()>;
         let media: [(&str, bool, Write); 2] =
@@ -260,7 +265,7 @@ impl Build {
             write(&BootDir::open(&self.out)?, &path)?;
             Ok((name.to_owned(), path.metadata().map_err(Error::io("stat", &path))?.len()))
         };
-        media.into_iter().filter(|it| it.1).map(write).collect()
+        media.into_iter().filter(|it| self.writes(it.0, it.1)).map(write).collect()
     }
 
     /// All files but the initramfs and those made of it. What only some machines need is left out

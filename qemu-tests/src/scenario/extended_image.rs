@@ -117,7 +117,9 @@ pub(super) fn iso(env: &Env, test: &str) -> Result<Outcome> {
     let disks = vec![Disk::nvme(DISK_MIB)];
     let mut site = Site::start(env, test, &[machine(Firmware::DiskOrHttp, disks)])?;
     let cmdline = format!("console=ttyS0 quelea.ip={}/24", address(0));
-    site.build("boot", &format!("{RACK} --iso"), &cmdline)?;
+    site.build("boot", "--iso", "")?;
+    // The second build must replace the first one's ISO, which has no address.
+    site.build("boot", RACK, &cmdline)?;
     let iso = site.dir().join("boot/boot.iso");
     let drive = format!("if=none,id=cd,media=cdrom,format=raw,file={}", iso.display());
     // A BMC's virtual drive is a USB device.
