@@ -87,7 +87,7 @@ pub(in crate::scenario) fn run(env: &Env, test: &str) -> Result<Outcome> {
         machine.qemu = bmc.split_whitespace().filter(|_| n == 0).map(str::to_owned).collect();
     });
     let mut cluster = builder.start()?;
-    let ctl = &mut up(&mut cluster)?.remove(1);
+    let ctl = &mut up(&mut cluster)?.remove(0);
     await_text(ctl, "node n2", "has no watchdog", true)?;
     await_text(ctl, "node n1", "has no watchdog", false)?;
     await_text(ctl, "node inventory -o wide", "bmc 9.08", true)?;
