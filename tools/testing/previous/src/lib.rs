@@ -94,18 +94,18 @@ pub fn program(commit: &str, program: &str, profile: Profile) -> Result<PathBuf>
     Ok(built)
 }
 
-/// Returns the latest release's `quelead` as its own `cargo xtask build` makes it, for benchmarks.
+/// Returns a commit's `quelead` as its own `cargo xtask build` makes it, for benchmarks.
 ///
 /// # Errors
 /// As [`program`].
-pub fn shipped_quelead() -> Result<PathBuf> {
+pub fn shipped_quelead(commit: &str) -> Result<PathBuf> {
     let (root, target) = directories()?;
-    let dir = target.join("previous").join(COMMIT);
+    let dir = target.join("previous").join(commit);
     let built = dir.join("quelead-release");
     if !built.exists() {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.current_dir(check_out(&root, COMMIT, &dir)?).args(["xtask", "build"]);
-        cargo.env("QUELEA_COMMIT", COMMIT).env("CARGO_TARGET_DIR", dir.join("shipped"));
+        cargo.current_dir(check_out(&root, commit, &dir)?).args(["xtask", "build"]);
+        cargo.env("QUELEA_COMMIT", commit).env("CARGO_TARGET_DIR", dir.join("shipped"));
         forget_package(&mut cargo);
         run(&mut cargo)?;
         let output =

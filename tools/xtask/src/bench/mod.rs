@@ -46,6 +46,9 @@ pub(crate) struct Options {
     /// Number of agents of `bench flock` and `bench release` [default: 128]
     #[arg(long, value_parser = clap::value_parser!(u8).range(3..=250))]
     nodes: Option<u8>,
+    /// The commit that `bench release` compares with [default: the latest release]
+    #[arg(long, value_name = "COMMIT")]
+    against: Option<String>,
 }
 
 struct Bench {
@@ -284,7 +287,7 @@ mod tests {
 
     fn report(only: Option<&str>) -> Report {
         let only = only.map(str::to_owned);
-        Report::new(&Options { quick: false, json: true, only, nodes: None })
+        Report::new(&Options { quick: false, json: true, only, nodes: None, against: None })
     }
 
     #[test]

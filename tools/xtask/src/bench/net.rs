@@ -2,6 +2,7 @@
 //! request; the cost of packets and DNS queries; and the effect of floods on neighbours.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -396,4 +397,17 @@ fn known_after(net: &Net) -> Result<f64> {
             bail!("6.web does not resolve");
         }
     }
+}
+
+/// Floods a node's TCP port with SYNs from forged addresses, and then the next UDP port, from the
+/// namespace of the flock's link. Returns the number of packets.
+pub(super) fn flood(flock: &Flock, to: SocketAddrV4, time: Duration) -> Result<u64> {
+    flock.sh_in("link", lab::DISCARD_FORGED)?;
+    let route = lab::Route {
+        client: flock.netns_pid("link")?,
+        server: String::new(),
+        to,
+        is_outside: true,
+    };
+    Ok(traffic::syn_flood(&route, u32::MAX, time / 2)? + traffic::udp_flood(&route, time / 2)?)
 }

@@ -1,5 +1,5 @@
 //! Quelea beside Nomad and Kubernetes: the same web server on three nodes, one system after the
-//! other. SPECIFICATION.md has the method.
+//! other. docs/internals/benchmarks.md has the method.
 
 pub(crate) mod kubernetes;
 mod nomad;

@@ -44,7 +44,7 @@ const METRICS: &[(&str, &str, Option<f64>)] = &[
     ("agents_deploy", "s", Some(1.1)),
     ("agents_deploy_cpu", "CPU-ms per pod and node", Some(1.05)),
     ("agents_settled_cpu", "CPU-ms per pod and node", None),
-    ("rack_join", "s", None),
+    ("rack_join", "s", Some(1.05)),
     ("rack_deploy", "s", None),
     ("rack_failover", "s", Some(1.1)),
     ("rack_failover_cpu", "CPU-ms per node", None),
@@ -84,9 +84,10 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
             return Ok(());
         }
     }
+    let commit = options.against.as_deref().unwrap_or(&previous::COMMIT[..7]);
     let dirs = [
         install("this", &built, &fs::read(built.join("quelead"))?)?,
-        install("release", &built, &fs::read(previous::shipped_quelead()?)?)?,
+        install("release", &built, &fs::read(previous::shipped_quelead(commit)?)?)?,
     ];
     let nodes = options.nodes.unwrap_or(flock::NODES);
     let deploy: Measure<'_> = &|built, samples| flock::deploy(built, nodes, samples).map(drop);
@@ -109,7 +110,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
             }
             eprintln!("{round:.2?}");
         }
-        compare(&rounds, report)?;
+        compare(&rounds, commit, report)?;
         for metric in ["agents_false_deaths", "rack_false_deaths"] {
             let deaths = rounds.iter().filter_map(|[this, _]| this.get(metric)).copied();
             if let Some(deaths) = deaths.reduce(|sum, more| sum + more) {
@@ -118,7 +119,8 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
         }
     }
     if is_wanted("chain_") {
-        compare(&chain::rounds([&dirs[0], &crate::drill::release()?])?, report)?;
+        let rounds = chain::rounds([&dirs[0], &crate::drill::release()?])?;
+        compare(&rounds, &previous::COMMIT[..7], report)?;
     }
     if is_wanted("mixed_") {
         let mut samples = Samples::new();
@@ -135,7 +137,7 @@ fn lower(metric: &str, value: Option<f64>, unit: &str) -> Figure {
     Figure::new("release", metric, value, unit, Better::Lower)
 }
 
-fn compare(rounds: &[[Samples; 2]], report: &mut Report) -> Result<()> {
+fn compare(rounds: &[[Samples; 2]], commit: &str, report: &mut Report) -> Result<()> {
     for &(metric, unit, goal) in METRICS {
         let median = |of: fn(f64, f64) -> f64| {
             let value = |[this, release]: &[Samples; 2]| {
@@ -147,7 +149,7 @@ fn compare(rounds: &[[Samples; 2]], report: &mut Report) -> Result<()> {
         };
         let Some(ratio) = median(|this, release| this / release) else { continue };
         let own = lower(metric, median(|this, _| this), unit);
-        report.add(own.peer(&previous::COMMIT[..7], median(|_, release| release)))?;
+        report.add(own.peer(commit, median(|_, release| release)))?;
         let ratio = lower(&format!("{metric}_vs_release"), Some(ratio), "ratio");
         report.add(goal.into_iter().fold(ratio, Figure::goal))?;
     }

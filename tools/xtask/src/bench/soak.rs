@@ -1,6 +1,8 @@
-//! Two hours in the life of a small flock. Its resource usage must stay flat, and its scheduled
-//! work must happen: cron runs, volume copies, certificate renewals and image collection.
+//! Two hours in the life of a small flock, with floods, maintenance and upgrades. Its resource
+//! usage must stay flat, and its scheduled work must happen: cron runs, volume copies, certificate
+//! renewals and image collection.
 
+mod disturbances;
 mod usage;
 
 use std::collections::BTreeSet;
@@ -28,6 +30,7 @@ const REQUESTS_PER_S: u32 = 4;
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 
 const COUNTER: &str = r#"
+place = { require = ["rack == r1"] }
 [[container]]
 name = "db"
 image = "soak:0"
@@ -48,6 +51,8 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let programs = [("pebble", "pebble"), ("curl", "curl"), ("busybox", "busybox-static")];
     run::install(&programs)?;
     let built = run::build_release()?.dir;
+    // Upgrades replace the copy.
+    let built = super::release::install("soak", &built, &std::fs::read(built.join("quelead"))?)?;
     let flock = Flock::start(&built, 3)?;
     std::fs::create_dir_all(flock.dir.join("root"))?;
     std::fs::copy(built.join("hello"), flock.dir.join("root/hello"))?;
@@ -138,23 +143,27 @@ impl Soak {
                     image = \"soak:0\"\nargs = [\"get\", \"http://ticks:8080/visits\"]\n";
         self.apply("cron", cron)?;
         let (start, done) = (Instant::now(), AtomicBool::new(false));
-        let agents = self.flock.agents()?;
-        let (history, failed_releases, (sent, answered)) = thread::scope(|scope| {
+        let processes = usage::processes(&self.flock)?;
+        let (history, failed_releases, disturbed, (sent, answered)) = thread::scope(|scope| {
             let client = scope.spawn(|| self.request_until(&done));
             let releases = scope.spawn(|| self.release_until(start + duration));
+            let disturbances =
+                scope.spawn(|| disturbances::repeat_until(&self.flock, start + duration));
             let history = self.observe(start + duration);
             done.store(true, Ordering::Relaxed);
             let failed = releases.join().map_err(|_| anyhow!("a release panicked"))?;
             let requests = client.join().map_err(|_| anyhow!("the client panicked"))?;
-            anyhow::Ok((history, failed, requests))
+            let disturbed = disturbances.join().map_err(|_| anyhow!("a disturbance panicked"))?;
+            anyhow::Ok((history, failed, disturbed, requests))
         })?;
         let elapsed_s = start.elapsed().as_secs();
         let mut add = |name: &str, value: u64, unit: String| {
             report.add(Figure::new("soak", name, Some(value as f64), unit, Better::Lower).goal(0.0))
         };
         add("requests_lost", sent - answered, format!("of {sent}"))?;
-        let new = self.flock.agents()?.into_iter().filter(|pid| !agents.contains(pid));
-        add("agents_restarted", new.count() as u64, String::new())?;
+        let new = usage::processes(&self.flock)?.into_iter().filter(|pid| !processes.contains(pid));
+        add("processes_restarted", new.count() as u64, String::new())?;
+        add("disturbances_failed", disturbed.0, format!("of {}", disturbed.1))?;
         add("commands_failed", history.failed_samples + failed_releases, String::new())?;
         let written = self.count_of("db")?;
         add("writes_lost", answered.saturating_sub(written), format!("of {answered}"))?;

@@ -20,7 +20,7 @@ pub(super) const PATHS: [&str; 3] = ["same_node", "cross_node", "published"];
 const FIRST_PORTS: [[u16; 2]; 2] = [[7_000, 7_100], [7_200, 7_300]];
 /// Where the outside clients of a flood claim to be (RFC 2544). Replies to them are discarded.
 pub(super) const FORGED: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
-const DISCARD_FORGED: &str = "ip route add blackhole 198.18.0.0/15";
+pub(super) const DISCARD_FORGED: &str = "ip route replace blackhole 198.18.0.0/15";
 
 /// A client's way to a server.
 #[derive(Clone)]

@@ -30,8 +30,11 @@ type Load<'a> = &'a (dyn Fn(&Route, Duration) -> Result<u64> + Sync);
 pub(super) fn run(options: &Options, report: &mut Report) -> Result<()> {
     run::install(&[("nft", "nftables"), ("ip", "iproute2")])?;
     let built = run::build_release()?.dir;
-    let previous =
-        release::install("release", &built, &std::fs::read(previous::shipped_quelead()?)?)?;
+    let previous = release::install(
+        "release",
+        &built,
+        &std::fs::read(previous::shipped_quelead(&previous::COMMIT[..7])?)?,
+    )?;
     let mut measure = || {
         // Nothing that this thread starts has a link to the host.
         unshare(CloneFlags::CLONE_NEWNET)?;

@@ -1,4 +1,4 @@
-//! The resources that a flock's agents hold, and their growth.
+//! The resources that a flock's agents and overlay processes hold, and their growth.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use testkit::Flock;
 
 use super::super::idle::field_kb;
 use super::super::{Better, Figure, Report};
+use super::disturbances::UPGRADED;
 use crate::run;
 
 /// Each with its unit, and its allowed growth in percent. Logs and events fill the disk up to
@@ -24,15 +25,20 @@ const RESOURCES: [(&str, &str, Option<f64>); 7] = [
     ("disk", "kB", None),
 ];
 
-/// One sample of [`RESOURCES`], summed over the agents.
+/// The agent and the overlay process of each node that is not upgraded.
+pub(super) fn processes(flock: &Flock) -> Result<Vec<String>> {
+    let nodes = ["n1", "n2", "n3"].into_iter().filter(|node| *node != UPGRADED);
+    nodes.flat_map(|node| [flock.agent_of(node), flock.overlay_of(node)]).collect()
+}
+
+/// One sample of [`RESOURCES`], summed over those processes.
 pub(super) struct Usage([f64; RESOURCES.len()]);
 
 impl Usage {
     /// Takes `period`. An agent returns freed pages every ten seconds and touches them again with
     /// each request, so its memory is the least that it had in that time.
     pub(super) fn over(period: Duration, flock: &Flock) -> Result<Self> {
-        let agents = flock.agents()?;
-        ensure!(agents.len() == 3, "{} agents run", agents.len());
+        let agents = processes(flock)?;
         let [resident, heap, threads] = least_usage(period, &agents)?;
         let sum = |of: &dyn Fn(&Path) -> Option<f64>| {
             agents.iter().filter_map(|pid| of(&Path::new("/proc").join(pid))).sum()
