@@ -1,5 +1,6 @@
 //! Runs the tutorial and the guides as they are printed, each in one shell beside its own machines.
 
+mod examples;
 mod page;
 
 use std::path::Path;

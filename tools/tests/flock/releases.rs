@@ -82,7 +82,8 @@ fn a_detached_release_is_undone_whole_or_pauses_as_its_plan_said() {
     shop.0.ok(&["run", &upgrade(""), "--detach"]);
     eventually("an alert names it", || shop.alerts().contains("revision 3 of shop is paused"));
     assert!(shop.0.line("why shop/db").contains("quelea rollback shop/"));
-    shop.0.line("rollback shop/");
+    shop.0.refuses("rollback shop/", "--force volumes");
+    shop.0.line("rollback shop/ --force volumes");
     assert!(shop.runs("db") && !shop.alerts().contains("ChangeUnfinished"));
 }
 
