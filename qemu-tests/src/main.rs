@@ -14,7 +14,7 @@ use std::{process::ExitCode, time::Instant};
 const USAGE: &str = "\
 usage: qemu-tests [NAME...] [--smoke] [--list] [options]
 
-  NAME            run these (a prefix is enough); all but the benchmarks when none is given
+  NAME            run these (a prefix is enough); those of the full tier when none is given
   --smoke         run the short set, with --no-skip
   --no-skip       a scenario that cannot be tried fails
   --list          list the scenarios
@@ -101,8 +101,8 @@ fn chosen(args: &Args) -> Result<Vec<&'static Scenario>> {
     let wanted = |s: &&Scenario| {
         let is_default = match s.kind {
             Kind::Smoke => true,
-            Kind::Full => !args.smoke,
-            Kind::Benchmark => !args.smoke && args.list,
+            Kind::Full | Kind::Light => !args.smoke,
+            Kind::Endurance | Kind::Benchmark => !args.smoke && args.list,
         };
         let named = args.names.iter().any(|name| s.name.starts_with(name.as_str()));
         named || (args.names.is_empty() && is_default)
@@ -130,6 +130,8 @@ fn run() -> Result<bool> {
             let mark = match s.kind {
                 Kind::Smoke => " [smoke]",
                 Kind::Full => "",
+                Kind::Light => " [light]",
+                Kind::Endurance => " [endurance]",
                 Kind::Benchmark => " [benchmark]",
             };
             println!("{:<36} {}{mark}", s.name, s.about);

@@ -56,7 +56,12 @@ pub struct Scenario {
 pub enum Kind {
     /// Part of the short set that every change runs, with unoptimised programs.
     Smoke,
+    /// Part of the full tier. It has the host to itself.
     Full,
+    /// Part of the full tier. It keeps about one core busy, so it runs beside others of its kind.
+    Light,
+    /// It repeats faults or works on large data for a long time, and runs only by name.
+    Endurance,
     /// It measures what other scenarios prove, and runs only by name.
     Benchmark,
 }

@@ -1,11 +1,11 @@
 //! The size limits of a release for x86-64. They are just above the measured sizes, so that growth
-//! takes a change of this file. SPECIFICATION.md has the goals.
+//! takes a change of this file. docs/internals/benchmarks.md has the goals.
 
 use anyhow::{Result, ensure};
 
 use crate::run;
 
-const PROGRAM_BYTES_MAX: [(&str, u64); 2] = [("quelead", 14_000_000), ("quelea", 16_100_000)];
+const PROGRAM_BYTES_MAX: [(&str, u64); 2] = [("quelead", 14_000_000), ("quelea", 16_300_000)];
 /// By set of modules. Debian's kernel updates change these a little.
 const INITRAMFS_BYTES_MAX: [(&str, u64); 2] = [("qemu", 9_300_000), ("rack", 20_400_000)];
 

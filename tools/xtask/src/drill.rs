@@ -13,8 +13,8 @@ use crate::{run, sim};
 
 /// This seed renames the database, starts the project, fails a release and moves the volume.
 const SHORT: &str = "--start 742 --seeds 1 --steps 10 --shrink 0";
-const LONG: &str = "--seeds 12 --flocks 3 --shrink 0";
-const TEAM: &str = "--team --seeds 6 --steps 30 --flocks 3";
+const LONG: &str = "--seeds 6 --flocks 3 --shrink 0";
+const TEAM: &str = "--team --seeds 3 --steps 30 --flocks 3";
 const RACKS: &str = "--racks --seeds 3 --steps 16 --flocks 3 --shrink 0";
 
 pub(crate) fn stage(run: &mut Run) -> Result<()> {

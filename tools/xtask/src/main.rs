@@ -72,7 +72,7 @@ enum Task {
     Style,
     /// Build the manual as a site with search, in target/docs/site; prints JSON
     Docs,
-    /// Run the commands of SPECIFICATION.md, and print what misses its goal; prints JSON
+    /// Run the checks of SPECIFICATION.md, or the benchmarks, and print what fails; prints JSON
     Spec(spec::Options),
     /// Run the seeded simulator; arguments are passed on
     Sim {

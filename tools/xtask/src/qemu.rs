@@ -2,15 +2,19 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
 
 use crate::packages::{self, Requirement, backups, debian};
 use crate::run;
-use crate::test::{Run, Tier};
+use crate::test::Tier;
 
 mod arm64;
+mod stage;
+
+pub(crate) use self::stage::stage;
 
 /// Found by its documentation, because the package `busybox` has a program of the same name.
 pub(crate) const BUSYBOX: Requirement = ("/usr/share/doc/busybox-static", "busybox-static");
@@ -83,7 +87,7 @@ pub(crate) fn packages(tier: Tier) -> Vec<Requirement<'static>> {
 /// Options of `cargo xtask qemu`.
 #[derive(Args, Default)]
 pub(crate) struct Options {
-    /// Scenarios to run, a prefix is enough; all but the benchmarks (hours) if none is named
+    /// Scenarios to run, a prefix is enough; those of the full tier (hours) if none is named
     pub(crate) names: Vec<String>,
     /// Run the short set of `cargo xtask test`
     #[arg(long, conflicts_with = "names")]
@@ -174,19 +178,6 @@ fn unoptimised_programs() -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Runs the short set with the tests' build, or all but the benchmarks with release binaries.
-pub(crate) fn stage(run: &mut Run) -> Result<()> {
-    let smoke = run.tier == Tier::Default;
-    let mut list = Command::new(run::build_tests()?.dir.join("qemu-tests"));
-    let list = run::output(list.arg("--list").args(smoke.then_some("--smoke")))?;
-    let checks = list.lines().filter(|line| !line.ends_with("[benchmark]"));
-    checks.filter_map(|line| line.split(' ').next()).try_for_each(|name| {
-        let profile = if smoke { "dev" } else { "release" }.into();
-        let options = Options { names: vec![name.into()], profile, seed: 1, ..Options::default() };
-        run.check(name, || run::check(harness(&options)?.arg("--no-skip")))
-    })
-}
-
 /// Runs one scenario.
 pub(crate) fn scenario(name: &str, profile: &str) -> Result<()> {
     qemu(&Options {
@@ -213,8 +204,11 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
 
 /// Unoptimised, the harness takes CPU time from the machines when it packs images or reads disks.
 fn optimised_harness() -> Result<PathBuf> {
-    let mut programs = run::executables(build("fast").args(["--bin", "qemu-tests"]))?;
-    programs.pop().context("cargo built no qemu-tests")
+    static MADE: OnceLock<PathBuf> = OnceLock::new();
+    run::once(&MADE, || {
+        let mut programs = run::executables(build("fast").args(["--bin", "qemu-tests"]))?;
+        programs.pop().context("cargo built no qemu-tests")
+    })
 }
 
 /// Builds the programs, and returns the command that runs the scenarios.

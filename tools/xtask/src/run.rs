@@ -202,7 +202,10 @@ pub(crate) fn build_for(platform: Platform, profile: &str) -> Result<Binaries> {
 }
 
 /// Makes a directory of programs once in a run.
-fn once(made: &OnceLock<PathBuf>, make: impl FnOnce() -> Result<PathBuf>) -> Result<PathBuf> {
+pub(crate) fn once(
+    made: &OnceLock<PathBuf>,
+    make: impl FnOnce() -> Result<PathBuf>,
+) -> Result<PathBuf> {
     let dir = made.get().cloned().map_or_else(make, Ok)?;
     Ok(made.get_or_init(|| dir).clone())
 }

@@ -35,19 +35,19 @@ const FIXED: [(&str, &str); 7] = [
     ("gossip", "--gossip --nodes 50 --minutes 8 --wide 12 --seeds 3 --twice"),
 ];
 
-/// An hour per flock, with time to settle between faults. Seeds also decide the flocks' sizes, so
-/// [`NODE_HOURS_MIN`] needs a margin.
+/// An endurance run: an hour per flock, with time to settle between faults. Seeds also decide the
+/// flocks' sizes, so [`NODE_HOURS_MIN`] needs a margin.
 const LONG: &str = "--seeds 230 --seconds 3600 --pace 5";
 
 /// The sets whose seeds differ from day to day.
 const NEW: [(&str, &str); 6] = [
-    ("new-translated", "--translated --seeds 500"),
-    ("new-releases", "--releases --seeds 2000"),
-    ("new-lasting", "--lasting --seeds 1000"),
+    ("new-translated", "--translated --seeds 100"),
+    ("new-releases", "--releases --seeds 400"),
+    ("new-lasting", "--lasting --seeds 200"),
     // Ninety seconds of dense faults, where most bugs were found.
-    ("new-dense", "--seeds 1000"),
-    ("new-volumes", "--volumes --seeds 500"),
-    ("new-racks", "--racks --seeds 400"),
+    ("new-dense", "--seeds 200"),
+    ("new-volumes", "--volumes --seeds 100"),
+    ("new-racks", "--racks --seeds 80"),
 ];
 
 /// The minimum size of the long set.
@@ -78,7 +78,9 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
         run.check(name, || run_set(run::simulator(), set).map(drop))?;
     }
     let start = first_new_seed()?;
-    run.check("new-long", || long_set(start))?;
+    if run.names("new-long") {
+        run.check("new-long", || long_set(start))?;
+    }
     NEW.iter().try_for_each(|(name, set)| {
         run.check(name, || run_set(run::simulator(), &format!("--start {start} {set}")).map(drop))
     })

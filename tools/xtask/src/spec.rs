@@ -1,4 +1,5 @@
-//! `cargo xtask spec`: runs the commands of SPECIFICATION.md, or checks that they still exist.
+//! `cargo xtask spec`: runs the commands of the specification or of the benchmarks' page, or checks
+//! that they still exist.
 
 mod catalog;
 mod rows;
@@ -14,6 +15,9 @@ use serde_json::{Value, json};
 use self::catalog::Catalog;
 use crate::run;
 
+const PROMISES: &str = "SPECIFICATION.md";
+const FIGURES: &str = "docs/internals/benchmarks.md";
+
 #[derive(Args, Default)]
 pub(crate) struct Options {
     /// Take only the sections whose headings start with one of these; all of them take many hours
@@ -21,19 +25,24 @@ pub(crate) struct Options {
     /// Run nothing; check that each row has a command, and that its tests or benchmarks exist
     #[arg(long)]
     check: bool,
+    /// Take the rows of docs/internals/benchmarks.md instead
+    #[arg(long)]
+    benchmarks: bool,
 }
 
 /// The CI stage.
 pub(crate) fn stage() -> Result<()> {
-    spec(&Options { check: true, ..Options::default() })
+    let page = |benchmarks| Options { check: true, benchmarks, ..Options::default() };
+    spec(&page(false)).and(spec(&page(true)))
 }
 
 /// Prints a JSON line for each command that was run, or that is broken.
 pub(crate) fn spec(options: &Options) -> Result<()> {
-    let mut rows = rows::parse(&std::fs::read_to_string(run::root().join("SPECIFICATION.md"))?);
+    let page = if options.benchmarks { FIGURES } else { PROMISES };
+    let mut rows = rows::parse(&std::fs::read_to_string(run::root().join(page))?);
     let is_named = |section: &str| options.sections.iter().any(|name| section.starts_with(name));
     rows.retain(|row| options.sections.is_empty() || is_named(&row.section));
-    ensure!(!rows.is_empty(), "no heading of SPECIFICATION.md starts with {:?}", options.sections);
+    ensure!(!rows.is_empty(), "no heading of {page} starts with {:?}", options.sections);
     let (mut lines_by_command, mut failures) = (BTreeMap::<&str, Vec<usize>>::new(), 0);
     for row in &rows {
         if row.commands.is_empty() {
@@ -55,7 +64,7 @@ pub(crate) fn spec(options: &Options) -> Result<()> {
         (result["command"], result["lines"]) = (json!(command), json!(lines));
         println!("{result}");
     }
-    ensure!(failures == 0, "{failures} commands are missing, failed or missed a goal");
+    ensure!(failures == 0, "{failures} commands of {page} are missing, failed or missed a goal");
     eprintln!("{} rows, {} commands", rows.len(), lines_by_command.len());
     Ok(())
 }

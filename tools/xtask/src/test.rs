@@ -84,7 +84,7 @@ const STAGES: &[Stage] = &[
     always("clippy", "the code and its tests build without warnings", |_| clippy()),
     always("unit", "the crates' tests, including those with real nodes", unit::stage),
     always("released", "each release's data opens, and its programs work", released::stage),
-    always("spec", "the commands of SPECIFICATION.md exist", |_| spec::stage()),
+    always("spec", "the commands of promises and benchmarks exist", |_| spec::stage()),
     always("demo", "the demo, with its checks", |_| {
         run::build_tests().and_then(|_| demo::demo(false, true))
     }),
@@ -120,6 +120,11 @@ impl Run<'_> {
             [] => !self.journal.earlier.contains_key(&self.arguments(name)),
             only => only.iter().any(|part| name.contains(part)),
         }
+    }
+
+    /// Whether `--only` has a check's whole name. Endurance runs start only then.
+    pub(crate) fn names(&self, name: &str) -> bool {
+        self.only.iter().any(|it| it == name)
     }
 
     /// Notes a check's result. It fails only if the note cannot be written.

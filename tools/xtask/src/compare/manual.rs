@@ -21,7 +21,7 @@ fn rows(catalog: &Catalog) -> Vec<(BTreeSet<&str>, String)> {
     rows.insert(0, (same, "The same.".into()));
     for (reason, keys) in &catalog.omissions {
         let keys = keys.as_array().unwrap().iter().map(|key| key.as_str().unwrap());
-        rows.push((keys.collect(), format!("Not compared: {reason}.")));
+        rows.push((keys.collect(), reason.to_string()));
     }
     rows
 }

@@ -1,4 +1,4 @@
-//! Finds the rows of SPECIFICATION.md and the commands that measure them.
+//! Finds the rows of a page's tables and the commands that measure them.
 //!
 //! A row names its commands in code spans. `--only PART` stands for its section's command with that
 //! option, and the word `same` in its last cell or in parentheses for those of the row above. A row
@@ -26,7 +26,7 @@ pub(super) fn parse(text: &str) -> Vec<Row> {
             (section, default) = (heading, None);
         } else if !line.starts_with('|') {
             default = default.or_else(|| code_spans(line).find(is_command));
-        } else if !line.starts_with("| promise ") && !line.starts_with("|-") {
+        } else if !["| promise ", "| figure ", "|-"].iter().any(|head| line.starts_with(head)) {
             let command = |span: &str| match default {
                 _ if is_command(&span) => Some(span.replace("\\|", "|")),
                 Some(default) if span.starts_with("--only ") => Some(format!("{default} {span}")),
