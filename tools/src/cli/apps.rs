@@ -170,7 +170,7 @@ fn port(text: &str) -> Result<u16, InvalidValue> {
 pub enum Pull {
     /// On every run
     Always,
-    /// Only if the flock does not have the tag
+    /// On every run, unless the tag came by `image push`, `import` or `pull`
     Missing,
     /// Use only images that the flock has
     Never,

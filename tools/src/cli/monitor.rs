@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 #[derive(Args, Debug)]
 pub struct Monitor {
     /// Log destination: tcp://HOST:514 or udp://HOST:514 (syslog), journald, or http://HOST:4318
-    /// (OTLP)
+    /// (OTLP; /v1/logs is appended only to a URL without a path)
     #[arg(long, value_name = "DESTINATION")]
     pub logs: Option<String>,
     /// Webhook that receives alerts as JSON; all operators can read the URL

@@ -86,8 +86,8 @@ pub enum NodeAction {
     ///
     /// Each app's disruption budget is respected. Daemons keep running. Volumes move along, and
     /// apps that share a named volume move together. Moved pods get up to a minute to be ready.
-    /// With --for, volumes stay, and their pods are stopped until `uncordon` or the end of that
-    /// time.
+    /// With --for, volumes stay: a pod with a replicated volume fails over to the other copy, and a
+    /// pod with another volume on the node is stopped until `uncordon` or the end of that time.
     ///
     /// Example: quelea node drain -l rack=r3 --for 4h
     Drain(Drain),
@@ -233,7 +233,8 @@ pub struct LabelTarget {
 pub struct Drain {
     #[command(flatten)]
     pub nodes: NodeChoice,
-    /// Plan an absence of this length: volumes stay, and their pods stop in place
+    /// Plan an absence of this length: volumes stay, and their pods stop, or fail over if the
+    /// volume is replicated
     #[arg(long = "for", value_name = "DURATION", value_parser = super::spellings::absence)]
     pub away_s: Option<u64>,
     /// Ignore disruption budgets and hard spreads
