@@ -7,7 +7,7 @@ use crate::run;
 
 const PROGRAM_BYTES_MAX: [(&str, u64); 2] = [("quelead", 14_000_000), ("quelea", 16_300_000)];
 /// By set of modules. Debian's kernel updates change these a little.
-const INITRAMFS_BYTES_MAX: [(&str, u64); 2] = [("qemu", 9_300_000), ("rack", 20_400_000)];
+const INITRAMFS_BYTES_MAX: [(&str, u64); 2] = [("qemu", 9_600_000), ("rack", 20_600_000)];
 
 pub(crate) fn stage() -> Result<()> {
     let built = run::build_release()?.dir;
