@@ -53,6 +53,7 @@ fn a_label_selects_nodes_and_dead_ones_are_passed_over() {
     let labels = flock.json(&["node", "label", "-l", "rack=r1", "disk=ssd", "old-"]);
     assert_eq!(labels["nodes"], json!({ "n1": { "disk": "ssd" }, "n4": { "disk": "ssd" } }));
 
+    eventually("both report it", || flock.line("node ls -l disk=ssd -o name") == "n1\nn4\n");
     flock.line("dev kill n4");
     eventually("n4 is dead", || node(&flock, "n4")["state"] == "dead");
     flock.refuses("node drain -l node=n4", "no node with these labels is up (n4)");

@@ -131,7 +131,7 @@ mod tests {
             let is_current = std::fs::read_to_string(&path).is_ok_and(|stored| stored == text);
             assert!(
                 is_current,
-                "{name} is stale: UPDATE_DOCS=1 cargo test -p quelea published_documents"
+                "{name} is stale: UPDATE_DOCS=1 cargo test -p serve published_documents"
             );
         }
     }

@@ -30,7 +30,7 @@ const REQUESTS_PER_S: u32 = 4;
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 
 const COUNTER: &str = r#"
-place = { prefer = ["rack == r1"] }
+place = { require = ["rack != r3"] }
 [[container]]
 name = "db"
 image = "soak:0"

@@ -49,12 +49,11 @@ fn flood(flock: &Flock, round: u8) -> Result<()> {
     Ok(())
 }
 
-/// The first rack keeps the apps with local volumes, whose move would interrupt them.
-fn maintain_rack(flock: &Flock, round: u8) -> Result<()> {
-    let rack = format!("rack=r{}", 2 + round % 2);
-    let drained = flock.quelea(&["node", "drain", "-l", &rack, "--for", "5m"]);
+/// The other racks have the local volumes and their copies.
+fn maintain_rack(flock: &Flock, _: u8) -> Result<()> {
+    let drained = flock.quelea(&["node", "drain", "-l", "rack=r3", "--for", "5m"]);
     thread::sleep(ABSENCE);
-    flock.quelea(&["node", "uncordon", "-l", &rack]).and(drained).map(drop)
+    flock.quelea(&["node", "uncordon", "-l", "rack=r3"]).and(drained).map(drop)
 }
 
 /// Another file counts as another build, so the new agent replaces the overlay process.
