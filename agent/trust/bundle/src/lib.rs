@@ -109,8 +109,9 @@ impl Bundle {
             return Ok(operator.record(&key.to_string(), held, record.map(KeyRecord::encode)));
         }
         let authority = signing_key(&self.authority()?)?;
-        // Several commands may use one bundle at once. Not every file system can lock a directory.
-        let _lock = std::fs::File::open(&self.dir).inspect(|dir| drop(dir.lock()));
+        // Several commands may use one bundle at once. The caller may hold the directory's lock, so
+        // this one is on the key. Not every file system has locks.
+        let _lock = std::fs::File::open(self.authority()?).inspect(|key| drop(key.lock()));
         let mut known = read_keyring(&self.dir)?;
         let key = key.to_string();
         let last = known.iter().position(|r| *r.key == key).map(|at| known.remove(at));
@@ -403,6 +404,9 @@ mod tests {
         let dir = scratch::temp_dir("concurrent");
         let bundle = Bundle::create(&dir.join("bundle"), "test", "alice").unwrap();
         let names = Vec::from_iter((0..8).map(|number| format!("n{number}")));
+        // As `quelea up` and `node rm` do while they sign.
+        let directory = std::fs::File::open(bundle.dir()).unwrap();
+        directory.lock().unwrap();
         std::thread::scope(|scope| {
             for name in &names {
                 scope.spawn(|| bundle.issue_node(name, &dir.join(name.as_str())).unwrap());
