@@ -224,7 +224,7 @@ pub(crate) fn counters(
     add("overlay_offload", overlay.gso.into(), "1 if UDP segmentation offload is on.");
     add("overlay_threads", overlay.threads, "Threads that carry the pods' packets.");
     let locked_us = overlay.locked_ns / 1_000;
-    add("overlay_locked_microseconds_total", locked_us, "Their time waiting for or holding locks.");
+    add("overlay_locked_seconds_total", locked_us, "Their time waiting for or holding locks.");
     for (counter, value) in &overlay.counts {
         add(
             &format!("overlay_{}_total", counter.name()),

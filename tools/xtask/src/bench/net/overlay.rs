@@ -94,9 +94,9 @@ impl WorkerTimes {
         let socket = flock.run_dir().join("nodes").join(node).join("run/api.sock");
         let curl = ["-fsS", "http://node/v1/metrics", "--unix-socket"];
         let metrics = run::output(Command::new("curl").args(curl).arg(socket))?;
-        let name = "quelea_overlay_locked_microseconds_total";
+        let name = "quelea_overlay_locked_seconds_total";
         let line = metrics.lines().find(|line| line.starts_with(name)).context("no such metric")?;
-        let locked_s = line.rsplit(' ').next().unwrap_or_default().parse::<f64>()? / 1e6;
+        let locked_s = line.rsplit(' ').next().unwrap_or_default().parse()?;
         Ok(Self { cpu_s, locked_s })
     }
 }
