@@ -53,7 +53,8 @@ fn flood(flock: &Flock, round: u8) -> Result<()> {
 fn maintain_rack(flock: &Flock, _: u8) -> Result<()> {
     let drained = flock.quelea(&["node", "drain", "-l", "rack=r3", "--for", "5m"]);
     thread::sleep(ABSENCE);
-    flock.quelea(&["node", "uncordon", "-l", "rack=r3"]).and(drained).map(drop)
+    flock.quelea(&["node", "uncordon", "-l", "rack=r3"]).and(drained)?;
+    flock.quelea(&["flock", "rebalance", "--yes"]).map(drop)
 }
 
 /// Another file counts as another build, so the new agent replaces the overlay process.
