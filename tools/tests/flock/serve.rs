@@ -144,6 +144,11 @@ fn a_change_has_its_own_result_whatever_other_changes_do() {
             let (key, text) = (format!("Idempotency-Key: {revision}"), compose(revision, never));
             api.send("POST shop/deploy", &[&key], &text).expect(202);
             flock.line(other);
+            eventually("what has followed it has a result", || {
+                let history = flock.json(&["app", "history", "shop/web"]);
+                let newest = history.as_array().and_then(|all| all.last());
+                newest.is_some_and(|it| it["ended"] == "served" || it["ended"] == "stopped")
+            });
             api.send("POST shop/deploy?wait=120", &[&key], &text).expect(409);
             let status = api.get(&format!("shop/revisions/{revision}?wait=120"));
             assert_ne!(status.expect(200)["state"], "succeeded", "{other}");

@@ -96,6 +96,13 @@ impl Member {
         self.has_pods() && !self.spec.as_ref().is_some_and(is_empty)
     }
 
+    /// Whether it can still prove the spec of the version before it, as after a `scale` or a
+    /// `restart`. A rollback, a stop and a scale to zero cannot.
+    #[must_use]
+    pub fn continues_trial(&self) -> bool {
+        self.submission.origin == 0 && !self.submission.stopped && self.has_replicas()
+    }
+
     /// `None` unless the record is that of an app.
     pub fn of(record: Record) -> Option<Self> {
         let body = record

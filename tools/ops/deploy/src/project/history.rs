@@ -157,8 +157,7 @@ impl Project {
                 });
                 let ended = line.ended.clone();
                 let first = revision.apps.entry(name.clone()).or_insert(line);
-                // A `scale`, a `restart` or a new signature has taken over its watch period.
-                let goes_on = first.ended == "unserved" && !version.stopped && version.origin == 0;
+                let goes_on = first.ended == "unserved" && member.continues_trial();
                 if goes_on || first.generation == version.generation {
                     first.ended = ended;
                 }

@@ -273,12 +273,9 @@ impl Facts<'_> {
         let mut all = self.versions().filter(|(_, it)| !SUCCESSES.contains(&&*it.ended));
         let state = all.find_map(|(name, own)| {
             let now = &self.apps.iter().find(|it| it.member.name() == *name)?.member;
-            // A scale or a restart has taken the revision over, and proved it.
             let goes_on = self.revision == now.submission.revision
                 && self.revision > 0
-                && now.submission.origin == 0
-                && !now.submission.stopped
-                && now.spec.as_ref().is_some_and(|it| it.replicas > 0);
+                && now.continues_trial();
             let state = match &*own.ended {
                 _ if now.submission.generation == own.generation => return None,
                 "undone" => State::Undone,
