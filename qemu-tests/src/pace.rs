@@ -10,6 +10,9 @@ pub const STRETCH_MAX: f64 = 8.0;
 /// From QEMU's start to PID 1's first line on the machine the deadlines were written on.
 const FIRST_LINE: Duration = Duration::from_millis(3000);
 
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+
 static STRETCH: AtomicU32 = AtomicU32::new(100);
 /// See [`take_baseline`]; 0 without one.
 static BASELINE_MS: AtomicU64 = AtomicU64::new(0);
@@ -65,6 +68,7 @@ pub fn eventually<T>(
     let start = Instant::now();
     let timeout = timeout.mul_f64(stretch());
     loop {
+        let began = Instant::now();
         match attempt() {
             Ok(value) => return Ok(value),
             Err(why) if start.elapsed() > timeout => {
@@ -72,9 +76,15 @@ pub fn eventually<T>(
                     why.context(format!("{what}: not within {:.1} s", timeout.as_secs_f64()))
                 );
             }
-            Err(_) => std::thread::sleep(Duration::from_millis(50)),
+            Err(_) => std::thread::sleep(pause(began.elapsed(), start.elapsed())),
         }
     }
+}
+
+/// A command costs an emulated machine much CPU time, which the work that is awaited then lacks. So
+/// attempts take a quarter of the time, unless that makes a measured wait over a fifth longer.
+fn pause(attempt: Duration, waited: Duration) -> Duration {
+    (attempt * 3).min(waited / 5).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
 fn cpu_time() -> Duration {

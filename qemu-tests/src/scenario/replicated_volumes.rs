@@ -138,8 +138,7 @@ impl Rack {
         eventually(timeout, volume, || {
             let state =
                 query(&mut self.ctls[0], &["volume", "inspect", volume])?["replication"].take();
-            // Polling is expensive for emulated machines.
-            ensure!(check(&state), "{state} {:?}", sleep(seconds(2)));
+            ensure!(check(&state), "{state}");
             Ok(state)
         })
     }

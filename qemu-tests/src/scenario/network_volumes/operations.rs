@@ -127,7 +127,7 @@ impl Trial<'_> {
     fn wait_for(&mut self, what: &str, is_done: impl Fn(&Value) -> bool) -> Result<Value> {
         eventually(seconds(240), what, || {
             let volume = self.inspect()?;
-            ensure!(is_done(&volume), "{volume} {:?}", std::thread::sleep(seconds(2)));
+            ensure!(is_done(&volume), "{volume}");
             Ok(volume)
         })
     }

@@ -1,7 +1,6 @@
 //! Damage that a disk does silently, or to single sectors, is reported, and commands repair it.
 
 use std::process::Command;
-use std::thread::sleep;
 
 use anyhow::{Context as _, Result, ensure};
 use images::cpio::Archive;
@@ -71,7 +70,7 @@ fn reports(rack: &mut Rack, words: &str) -> Result<()> {
     eprintln!("{}", rack.quelea(&["volume", "ls"])?);
     eventually(seconds(60), "the alert", || {
         let (_, alerts) = rack.attempt(&["alert", "ls", "-o", "json"])?;
-        ensure!(alerts.contains(words), "{alerts} {:?}", sleep(seconds(3)));
+        ensure!(alerts.contains(words), "{alerts}");
         Ok(())
     })
 }
