@@ -226,7 +226,12 @@ fn ctl() -> ExitCode {
         }
         std::thread::sleep(Duration::from_millis(10));
     };
-    let entered = rustix::process::chdir(&root).and_then(|()| rustix::process::chroot("."));
+    // Containers inherit the mounts below PID 1's root. With a whole `/proc` among them, which no
+    // real node has, the kernel would let their own user namespaces mount an unmasked one.
+    let unmount = || rustix::mount::unmount(PROC, rustix::mount::UnmountFlags::DETACH);
+    let entered = rustix::process::chdir(&root)
+        .and_then(|()| unmount())
+        .and_then(|()| rustix::process::chroot("."));
     if let Err(e) = entered {
         eprintln!("quelea-guest: enter {}: {e}", root.display());
     }
