@@ -39,15 +39,17 @@ fn endure(rack: &mut Rack) -> Result<()> {
     })?;
     // The LUN has had another holder since the mount, so the old file system must not write again.
     step(rack, "a reservation as release 0.4 leaves it on LIO", |rack| {
-        // A new pod may keep the claim, but not the address. A restarted container keeps both.
-        let old = pods(&mut rack.ctls[0], "db")?[0]["ip"].clone();
+        // A new pod may keep the claim and the address, as a restarted container does.
+        let old = pods(&mut rack.ctls[0], "db")?[0]["started_ms"].clone();
         rack.server.run(
             "kill -9 $(cat server.pid); while ss -Htl sport = 3260 | grep -q .; do sleep 1; done",
         )?;
         rack.server.run(&lio::script("holder=800102030405"))?;
         eventually(seconds(240), "the pod is replaced", || {
             rack.home_of("db", seconds(1))?;
-            ensure!(pods(&mut rack.ctls[0], "db")?.iter().all(|pod| pod["ip"] != old));
+            let pod = pods(&mut rack.ctls[0], "db")?.pop().context("no pod")?;
+            let is_replaced = pod["reason"].to_string().contains("replacing the pod");
+            ensure!(is_replaced && pod["started_ms"] != old && pod["restarts"] == 0, "{pod}");
             Ok(())
         })
     })?;
