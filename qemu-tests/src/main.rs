@@ -18,7 +18,7 @@ usage: qemu-tests [NAME...] [--smoke] [--list] [options]
   --smoke         run the short set, with --no-skip
   --no-skip       a scenario that cannot be tried fails
   --list          list the scenarios
-  --only STEP     run only this step of debian_servers, shared_volumes_outlive_faults,
+  --only STEP     run only this step of debian_servers, shared_volumes_*,
                   replicated_volume_life_cycle or install_rack_runs_alone (`upgrade`), or this
                   fault of debian_chaos or replicated_database_outlives_faults; may be repeated
   --minutes N     how long debian_chaos injects faults (default 5)

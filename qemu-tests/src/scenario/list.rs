@@ -208,8 +208,13 @@ pub const ALL: &[Scenario] = &[
     ),
     full(
         "shared_volumes_outlive_faults",
-        shared_volumes::run,
-        "PostgreSQL, two web replicas and a backup service share volumes under load: an update, a drain and power cuts, also during moves, lose no acknowledged write",
+        shared_volumes::faults,
+        "PostgreSQL, two web replicas and a backup service share volumes under load: an update and power cuts, also during a move, lose no acknowledged write",
+    ),
+    endurance(
+        "shared_volumes_outlive_moves",
+        shared_volumes::moves,
+        "the same for a drain, and for power cuts of either machine at further moments of a move",
     ),
     full(
         "nfs_volume_is_shared",

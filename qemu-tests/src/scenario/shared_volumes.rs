@@ -58,15 +58,19 @@ enum Moment {
 
 type Step = fn(&mut Stack) -> Result<()>;
 
-const STEPS: [(&str, Step); 8] = [
+const STEPS: [(&str, Step); 4] = [
     ("update", Stack::update),
-    ("drain", Stack::drain),
     ("power_cut", Stack::cut_power),
     ("source_cut_at_handover", |stack| stack.cut_move(Side::Source, Moment::Handover)),
+    ("quota", quota::check),
+];
+
+/// Each moves the volumes, which takes emulated machines minutes.
+const MOVES: [(&str, Step); 4] = [
+    ("drain", Stack::drain),
     ("target_cut_at_handover", |stack| stack.cut_move(Side::Target, Moment::Handover)),
     ("source_cut_while_copying", |stack| stack.cut_move(Side::Source, Moment::Copying)),
     ("target_cut_while_copying", |stack| stack.cut_move(Side::Target, Moment::Copying)),
-    ("quota", quota::check),
 ];
 
 struct Stack {
@@ -77,8 +81,16 @@ struct Stack {
     acknowledged: Writes,
 }
 
-pub(super) fn run(env: &Env, test: &str) -> Result<Outcome> {
-    let (only, names) = (&env.options.only, STEPS.map(|(name, _)| name));
+pub(super) fn faults(env: &Env, test: &str) -> Result<Outcome> {
+    run(env, test, STEPS)
+}
+
+pub(super) fn moves(env: &Env, test: &str) -> Result<Outcome> {
+    run(env, test, MOVES)
+}
+
+fn run(env: &Env, test: &str, steps: [(&str, Step); 4]) -> Result<Outcome> {
+    let (only, names) = (&env.options.only, steps.map(|(name, _)| name));
     ensure!(only.iter().all(|name| names.contains(&name.as_str())), "the steps are {names:?}");
     let builder = flock!(env, test, 3).args("quelea.state=format:auto");
     let builder = builder.extra_of(0, postgres(env, test, PROGRAMS)?).each(|_, machine| {
@@ -94,7 +106,7 @@ pub(super) fn run(env: &Env, test: &str) -> Result<Outcome> {
     let mut add = |metric: &str, value, unit, goal| {
         figures.push(Figure::lower("qemu_shared_volumes", metric, value, unit, goal));
     };
-    for (name, step) in STEPS {
+    for (name, step) in steps {
         if only.is_empty() || only.iter().any(|wanted| wanted == name) {
             add(&format!("{name}_s"), stack.step(name, step)?, "s", None);
         }
@@ -276,8 +288,6 @@ impl Stack {
     /// Returns the one machine on which all replicas are ready.
     fn wait_for_replicas(&mut self) -> Result<usize> {
         eventually(seconds(180), "the stack is ready", || {
-            // Polling is expensive for emulated machines.
-            sleep(seconds(1));
             let (nodes, is_ready) = self.placement()?;
             ensure!(is_ready && nodes.len() == 1, "pods on {nodes:?}, ready: {is_ready}");
             let server = SERVERS.into_iter().find(|n| nodes.contains(&name(*n)));

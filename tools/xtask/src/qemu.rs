@@ -92,7 +92,7 @@ pub(crate) struct Options {
     /// Run the short set of `cargo xtask test`
     #[arg(long, conflicts_with = "names")]
     smoke: bool,
-    /// Run only these steps of shared_volumes_outlive_faults or of debian_servers (upgrades,
+    /// Run only these steps of shared_volumes_* or of debian_servers (upgrades,
     /// reboots, faults, mtus, docker, removal), or these kinds of volume_operations
     #[arg(long, value_name = "STEP", value_delimiter = ',')]
     only: Vec<String>,

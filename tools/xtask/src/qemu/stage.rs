@@ -1,5 +1,6 @@
 //! The stage `qemu`: which scenarios a tier has, and which of them run side by side.
 
+use std::collections::VecDeque;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError, mpsc};
 use std::thread;
@@ -17,6 +18,7 @@ use crate::test::{Run, Tier};
 const SIDE_BY_SIDE_MAX: usize = 6;
 
 type Build = fn() -> Result<()>;
+type Queue = Mutex<VecDeque<(String, Command)>>;
 
 /// The scenarios that need a further build, by the start of their names.
 const BUILDS: [(&str, Build); 5] = [
@@ -29,30 +31,25 @@ const BUILDS: [(&str, Build); 5] = [
     ("arm64", || arm64::programs("release").map(drop)),
 ];
 
-/// The scenarios of a tier, in the order of their groups.
+/// Scenarios that run side by side: one heavy one at a time, and light ones on the other cores.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Groups<'a> {
-    /// They run one at a time, and leave idle CPU time to the builds.
-    alone: Vec<&'a str>,
-    after_builds: Vec<&'a str>,
+struct Group<'a> {
+    heavy: Vec<&'a str>,
     light: Vec<&'a str>,
 }
 
-/// Sorts the lines of the harness's `--list`.
-fn groups<'a>(list: &'a str, is_wanted: &dyn Fn(&str) -> bool) -> Groups<'a> {
-    let mut groups = Groups::default();
+/// Sorts the lines of the harness's `--list`. The second group needs further builds.
+fn groups<'a>(list: &'a str, is_wanted: &dyn Fn(&str) -> bool) -> [Group<'a>; 2] {
+    let mut groups = <[Group<'_>; 2]>::default();
     for line in list.lines() {
         let name = line.split(' ').next().unwrap_or_default();
-        let group = match line.rsplit(' ').next() {
-            _ if !is_wanted(name) => continue,
-            Some("[benchmark]" | "[endurance]") => continue,
-            Some("[light]") => &mut groups.light,
-            _ if BUILDS.iter().any(|(start, _)| name.starts_with(start)) => {
-                &mut groups.after_builds
-            }
-            _ => &mut groups.alone,
-        };
-        group.push(name);
+        let group = &mut groups[usize::from(BUILDS.iter().any(|it| name.starts_with(it.0)))];
+        match line.rsplit(' ').next() {
+            _ if !is_wanted(name) => {}
+            Some("[benchmark]" | "[endurance]") => {}
+            Some("[light]") => group.light.push(name),
+            _ => group.heavy.push(name),
+        }
     }
     groups
 }
@@ -62,26 +59,26 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
     let smoke = run.tier == Tier::Default;
     let mut list = Command::new(run::build_tests()?.dir.join("qemu-tests"));
     let list = run::output(list.arg("--list").args(smoke.then_some("--smoke")))?;
-    let Groups { alone, after_builds, light } = groups(&list, &|name| run.wants(name));
-    let command = |name: &str| {
-        let profile = if smoke { "dev" } else { "release" }.into();
-        let options = Options { names: vec![name.into()], profile, seed: 1, ..Options::default() };
-        let mut command = harness(&options)?;
-        command.arg("--no-skip");
-        anyhow::Ok(command)
+    let [first, later] = groups(&list, &|name| run.wants(name));
+    let queue = |names: &[&str]| {
+        let command = |name: &&str| {
+            let profile = if smoke { "dev" } else { "release" }.into();
+            let names = vec![(*name).into()];
+            let mut command = harness(&Options { names, profile, seed: 1, ..Options::default() })?;
+            command.arg("--no-skip");
+            anyhow::Ok(((*name).to_owned(), command))
+        };
+        anyhow::Ok(Queue::new(names.iter().map(command).collect::<Result<_>>()?))
     };
     // The commands come first, because cargo would make them wait for the other builds.
-    let commands = Result::<Vec<_>>::from_iter(alone.iter().map(|name| command(name)))?;
-    let later = || after_builds.iter().chain(&light);
-    let builds = BUILDS.iter().filter(|(start, _)| later().any(|name| name.starts_with(start)));
+    let (heavy, light) = (queue(&first.heavy)?, queue(&first.light)?);
+    let is_needed = |start| later.heavy.iter().chain(&later.light).any(|it| it.starts_with(start));
+    let builds = BUILDS.iter().filter(|(start, _)| is_needed(*start));
     thread::scope(|scope| {
         scope.spawn(|| build_when_idle(builds.map(|(_, build)| *build)));
-        let mut commands = alone.iter().zip(commands);
-        commands.try_for_each(|(name, mut command)| run.check(name, || run::check(&mut command)))
+        side_by_side(run, &heavy, &light)
     })?;
-    after_builds.iter().try_for_each(|name| run.check(name, || run::check(&mut command(name)?)))?;
-    let commands = light.iter().map(|name| Ok((*name, command(name)?)));
-    side_by_side(run, commands.collect::<Result<_>>()?)
+    side_by_side(run, &queue(&later.heavy)?, &queue(&later.light)?)
 }
 
 /// A failure is left to the scenario that needs the build, which repeats it.
@@ -94,9 +91,8 @@ fn build_when_idle(builds: impl Iterator<Item = Build>) {
 }
 
 /// Runs one command on each core, and prints the output of each when it has ended.
-fn side_by_side(run: &mut Run, commands: Vec<(&str, Command)>) -> Result<()> {
-    let queue = Mutex::new(commands.into_iter());
-    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+fn side_by_side(run: &mut Run, heavy: &Queue, light: &Queue) -> Result<()> {
+    let take = |queue: &Queue| queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
     let finish = |mut command: Command| {
         let output = command.output()?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -106,7 +102,8 @@ fn side_by_side(run: &mut Run, commands: Vec<(&str, Command)>) -> Result<()> {
     let cores = thread::available_parallelism()?.get().min(SIDE_BY_SIDE_MAX);
     let (sender, results) = mpsc::channel();
     thread::scope(|scope| {
-        for sender in vec![sender; cores] {
+        for (core, sender) in vec![sender; cores].into_iter().enumerate() {
+            let next = move || (core == 0).then(|| take(heavy)).flatten().or_else(|| take(light));
             scope.spawn(move || {
                 while let Some((name, command)) = next() {
                     let start = Instant::now();
@@ -118,7 +115,7 @@ fn side_by_side(run: &mut Run, commands: Vec<(&str, Command)>) -> Result<()> {
         }
         let mut results = results.into_iter();
         results.try_for_each(|(name, text, took)| {
-            run.record(name, text.map(|it| print!("{it}")), took)
+            run.record(&name, text.map(|it| print!("{it}")), took)
         })
     })
 }
@@ -131,11 +128,10 @@ mod tests {
     fn a_tier_leaves_out_long_runs_and_waits_for_builds() {
         let list = "arm64_flock  x\nboot  x [smoke]\nchaos  x [endurance]\ndisk  x [light]\n\
                     done  x\nminimal_node  x [light]\nspeed  x [benchmark]";
-        let expected = Groups {
-            alone: vec!["boot"],
-            after_builds: vec!["arm64_flock"],
-            light: vec!["disk", "minimal_node"],
-        };
+        let expected = [
+            Group { heavy: vec!["boot"], light: vec!["disk"] },
+            Group { heavy: vec!["arm64_flock"], light: vec!["minimal_node"] },
+        ];
         assert_eq!(groups(list, &|name| name != "done"), expected);
     }
 }
