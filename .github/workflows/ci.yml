@@ -35,8 +35,11 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Rust
         run: |
-          curl -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.95 --profile minimal --component clippy,rustfmt
+          curl -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.100 --profile minimal --component clippy,rustfmt
           echo "$HOME/.cargo/bin" >> "$GITHUB_PATH"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: actions/cache@v4
         with:
           path: |

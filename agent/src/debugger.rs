@@ -33,7 +33,7 @@ pub(crate) struct Tool {
 impl Tool {
     /// The process ends with the calling thread.
     pub(crate) fn spawn(&self, [stdin, stdout, stderr]: [OwnedFd; 3]) -> io::Result<Child> {
-        let encoded = postcard::to_extend(self, Vec::new()).map_err(io::Error::other)?;
+        let encoded = postcard::to_vec(self).map_err(io::Error::other)?;
         let mut command = Command::new("/proc/self/exe");
         command.arg(ROLE).env_clear().env(VARIABLE, identity::hex::encode(&encoded));
         command.stdin(stdin).stdout(stdout).stderr(stderr).spawn()

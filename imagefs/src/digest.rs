@@ -34,7 +34,7 @@ impl Digest {
     pub fn from_hex(hex: &str) -> Option<Digest> {
         let hex: &[u8; 64] = hex.as_bytes().try_into().ok()?;
         let mut out = [0; 32];
-        for (byte, pair) in out.iter_mut().zip(hex.chunks_exact(2)) {
+        for (byte, pair) in out.iter_mut().zip(hex.as_chunks::<2>().0) {
             // Upper case is not canonical (OCI image spec, descriptor.md) and would give one blob
             // two names.
             let digit = |c: u8| HEX.iter().position(|h| *h == c);
@@ -138,7 +138,7 @@ mod tests {
         }
         assert_eq!(serde_json::to_string(&d).unwrap(), format!("\"{text}\""));
         assert_eq!(serde_json::from_str::<Digest>(&format!("\"{text}\"")).unwrap(), d);
-        assert_eq!(postcard::to_stdvec(&d).unwrap(), d.0);
+        assert_eq!(postcard::to_vec(&d).unwrap(), d.0);
         assert_eq!(postcard::from_bytes::<Digest>(&d.0).unwrap(), d);
     }
 }

@@ -31,7 +31,8 @@ fn members(tar: &[u8], chunk: usize) -> Result<Vec<Member>, TarError> {
 pub fn layer(bytes: &[u8]) {
     checked(bytes);
     let mut tar = bytes.to_vec();
-    for block in tar.chunks_exact_mut(512).filter(|b| b.iter().any(|byte| *byte != 0)) {
+    for block in tar.as_chunks_mut::<512>().0.iter_mut().filter(|b| b.iter().any(|byte| *byte != 0))
+    {
         block[148..156].fill(b' ');
         let sum: u32 = block.iter().map(|byte| u32::from(*byte)).sum();
         block[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());

@@ -167,7 +167,7 @@ impl ImageHints {
         fields.extend(self.others.iter().map(|other| (OTHER, other.encode())));
         // As with the record itself, nothing can fail.
         let mut out: Vec<u8> =
-            fields.iter().flat_map(|f| postcard::to_stdvec(f).unwrap_or_default()).collect();
+            fields.iter().flat_map(|f| postcard::to_vec(f).unwrap_or_default()).collect();
         out.extend(&self.unknown);
         out
     }
@@ -261,7 +261,7 @@ impl ImageRecord {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![RECORD_VERSION];
         // Serialising plain data into a growing vector has no failure.
-        out.extend(postcard::to_stdvec(self).unwrap_or_default());
+        out.extend(postcard::to_vec(self).unwrap_or_default());
         out.extend(self.says.fields());
         out
     }
@@ -555,7 +555,7 @@ mod tests {
             platform: "linux/amd64".into(),
             layers: vec![(d, 1024, d)],
         };
-        let bytes = [vec![1], postcard::to_stdvec(&old).unwrap()].concat();
+        let bytes = [vec![1], postcard::to_vec(&old).unwrap()].concat();
         let record = ImageRecord::decode(&bytes).unwrap();
         assert_eq!(record.layers, [LayerRecord::unpacked(d, 1024)]);
         assert!(record.origin.is_empty() && record.manifest_bytes == 5);

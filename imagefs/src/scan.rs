@@ -232,7 +232,7 @@ fn fault(offset: u64, fault: TarFault) -> Error {
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
     // Serialising plain data into a vector cannot fail.
-    postcard::to_stdvec(value).unwrap_or_default()
+    postcard::to_vec(value).unwrap_or_default()
 }
 
 fn emit_entries(

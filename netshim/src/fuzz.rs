@@ -31,7 +31,7 @@ pub fn ipam(bytes: &[u8]) {
     let (mut written, mut usable) = (None, None);
     // The prefixes claimed under this node's name, in this run or before a restart.
     let mut claimed = BTreeSet::new();
-    for op in bytes.chunks_exact(3).take(OPS_MAX) {
+    for op in bytes.as_chunks::<3>().0.iter().take(OPS_MAX) {
         let [what, a, b] = [op[0], op[1], op[2]];
         let mut out = Vec::new();
         // Most records concern this node's prefix.

@@ -60,7 +60,7 @@ pub struct Claim {
 impl Claim {
     pub fn encode(&self) -> Vec<u8> {
         // A u16 into a Vec: postcard has no way to fail here.
-        postcard::to_allocvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     /// Parses a record body; `None` for anything that is no claim.

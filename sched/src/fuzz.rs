@@ -315,7 +315,7 @@ impl Flock {
 /// events and stalls. No panic, no busy timer, no overcommit, and no write to another node's key.
 pub fn events(bytes: &[u8]) {
     let mut flock = Flock::new();
-    for op in bytes.chunks_exact(3).take(OPS_MAX) {
+    for op in bytes.as_chunks::<3>().0.iter().take(OPS_MAX) {
         let (what, a, b) = (op[0], usize::from(op[1]), usize::from(op[2]));
         let node = a % NODES.len();
         match what % 14 {

@@ -69,13 +69,13 @@ mod tests {
         let digest = |n: usize| format!("sha256:{n:064x}");
         let all = (0..2 * IMAGE_SET_MAX).map(|n| image_hash(&digest(n)));
         let set = ImageSet::new(all);
-        let bytes = postcard::to_allocvec(&set).unwrap();
+        let bytes = postcard::to_vec(&set).unwrap();
         assert!(bytes.len() < 4 * IMAGE_SET_MAX, "{} bytes", bytes.len());
         let back: ImageSet = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(back, set);
         assert!(back.is_full() && (0..IMAGE_SET_MAX).all(|n| back.has(&digest(n))));
         assert!((IMAGE_SET_MAX..2 * IMAGE_SET_MAX).all(|n| !back.has(&digest(n))));
-        let wild = postcard::to_allocvec(&vec![u32::MAX; 3]).unwrap();
+        let wild = postcard::to_vec(&vec![u32::MAX; 3]).unwrap();
         assert!(!postcard::from_bytes::<ImageSet>(&wild).unwrap().has(&digest(1)));
     }
 }

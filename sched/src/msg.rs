@@ -271,7 +271,7 @@ impl Message {
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![VERSION];
         // Serialising plain owned data into a Vec has no failing case.
-        bytes.extend(postcard::to_allocvec(self).expect(
+        bytes.extend(postcard::to_vec(self).expect(
             "internal error: cannot encode a \
                  scheduler message",
         ));

@@ -60,7 +60,7 @@ struct Own {
 
 /// Moves a claim's own fields to the end of `bytes` and clears its node and id, which leaves the
 /// shape. Returns `None`, with the claim unchanged, if they have no short form.
-pub(crate) fn split(claim: &mut ClaimRecord, bytes: Vec<u8>) -> Option<(Subnet, Vec<u8>)> {
+pub(crate) fn split(claim: &mut ClaimRecord, mut bytes: Vec<u8>) -> Option<(Subnet, Vec<u8>)> {
     let ClaimRecord { slot, seat, seq, offer, created_ms, started_ms, .. } = *claim;
     let ip = match claim.ip.as_str() {
         "" => Ipv4Addr::UNSPECIFIED,
@@ -75,9 +75,9 @@ pub(crate) fn split(claim: &mut ClaimRecord, bytes: Vec<u8>) -> Option<(Subnet, 
     let has_restarted = claim.restarts > 0 && claim.reason.len() <= OWN_REASON_MAX;
     let seq = seq.checked_mul(2)? + u64::from(has_restarted);
     let own = Own { slot, seat, seq, host, created_ms, started };
-    let mut bytes = postcard::to_extend(&own, bytes).ok()?;
+    postcard::to_extend(&own, &mut bytes).ok()?;
     if has_restarted {
-        bytes = postcard::to_extend(&(claim.restarts, &claim.reason), bytes).ok()?;
+        postcard::to_extend(&(claim.restarts, &claim.reason), &mut bytes).ok()?;
         (claim.restarts, claim.reason) = Default::default();
     }
     // It is random, so a varint would be longer.

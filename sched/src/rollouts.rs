@@ -21,7 +21,7 @@ impl Rollouts {
 
     pub(crate) fn insert(&mut self, node: &str, record: &RolloutRecord) {
         // Without tags it is faster to read than the map's body, and has no size limit.
-        let bytes = postcard::to_allocvec(record).expect(
+        let bytes = postcard::to_vec(record).expect(
             "internal error: cannot encode a rollout \
                  record",
         );

@@ -36,7 +36,7 @@ impl Writer {
             return self.field(tag, bytes);
         }
         // Serialising plain owned data into a Vec has no failing case: no IO, no unsized sequences.
-        let bytes = postcard::to_allocvec(value).expect(
+        let bytes = postcard::to_vec(value).expect(
             "internal error: cannot encode a record \
                  field",
         );

@@ -26,7 +26,6 @@ impl Codes {
     }
 
     /// Returns the exit code for an error.
-    #[must_use]
     pub fn of(self, error: &anyhow::Error) -> ExitCode {
         let code = if self.is_exec && self.detailed {
             EXEC_FAILED

@@ -33,7 +33,7 @@ fn committed<T: Clone>(capacity: usize, filler: T) -> VecDeque<T> {
 impl Ring {
     pub(super) fn push(&mut self, event: &NodeEvent) {
         // Numbers and strings always encode.
-        let Ok(encoded) = postcard::to_extend(&(&event.event, &event.namespace), Vec::new()) else {
+        let Ok(encoded) = postcard::to_vec(&(&event.event, &event.namespace)) else {
             return;
         };
         if self.index.len() == EVENTS_MAX {

@@ -101,7 +101,7 @@ impl Drop for Process {
 }
 
 fn frame(message: &impl serde::Serialize) -> io::Result<Vec<u8>> {
-    let bytes = postcard::to_allocvec(message).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(message).map_err(io::Error::other)?;
     let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
     Ok([&len.to_le_bytes()[..], &bytes].concat())
 }

@@ -90,7 +90,7 @@ async fn body(
     details: &Details,
 ) -> Result<Value, ApiError> {
     let is_about_app = matches!(due.name.as_str(), APP | PUBLISH | UPDATE);
-    let app = Some(due.subject.clone()).filter(|_| is_about_app && due.is_firing);
+    let app = (is_about_app && due.is_firing).then(|| due.subject.clone());
     let read = move |cluster: &Cluster, services: &Services| {
         let why = app.and_then(|app| {
             app.split_once('/')

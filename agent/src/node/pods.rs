@@ -291,7 +291,7 @@ impl LocalPods {
         // Each container keeps its own grace period, unless less time is left.
         let own_ms = self.get(&claim).map_or(0, |pod| pod.checkpoint.grace_ms);
         let grace = u32::try_from(grace_ms).unwrap_or(u32::MAX);
-        let grace = Some(grace).filter(|_| own_ms == 0 || grace_ms < own_ms);
+        let grace = (own_ms == 0 || grace_ms < own_ms).then_some(grace);
         if self.connection(&claim).is_none_or(|c| c.shim.stop(grace).is_err()) {
             self.step(Input::ShimGone { claim }, out);
         }

@@ -121,7 +121,7 @@ fn content_hash(
 ) -> u64 {
     let mut head = [0u8; 8 * 3 + 3];
     let (numbers, lens) = head.split_at_mut(24);
-    for (slot, n) in numbers.chunks_exact_mut(8).zip([rev, at_ms, prev]) {
+    for (slot, n) in numbers.as_chunks_mut::<8>().0.iter_mut().zip([rev, at_ms, prev]) {
         slot.copy_from_slice(&n.to_le_bytes());
     }
     // The lengths, at most 255 and 63, make the (key, writer) encoding unambiguous.

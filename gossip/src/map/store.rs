@@ -162,8 +162,7 @@ impl Store {
     pub(crate) fn differing(&self, theirs: &[u8; 4 * MAP_BUCKETS]) -> Vec<(u64, u64)> {
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         let ours = self.digest();
-        let theirs =
-            theirs.chunks_exact(4).map(|c| c.iter().rev().fold(0, |n, b| n << 8 | u32::from(*b)));
+        let theirs = theirs.as_chunks::<4>().0.iter().map(|c| u32::from_le_bytes(*c));
         for (bucket, (a, b)) in ours.into_iter().zip(theirs).enumerate() {
             if a == b {
                 continue;

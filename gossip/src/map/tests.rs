@@ -38,7 +38,7 @@ fn dump(store: &Store) -> Vec<Record> {
 
 fn digest(store: &Store) -> [u8; 4 * MAP_BUCKETS] {
     let mut bytes = [0; 4 * MAP_BUCKETS];
-    for (to, hash) in bytes.chunks_exact_mut(4).zip(store.digest()) {
+    for (to, hash) in bytes.as_chunks_mut::<4>().0.iter_mut().zip(store.digest()) {
         to.copy_from_slice(&hash.to_le_bytes());
     }
     bytes

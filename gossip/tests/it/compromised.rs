@@ -22,9 +22,9 @@ fn flock(seed: u64, count: usize) -> World {
     let took = world.until(20 * S, World::agreed).expect("they meet as soon as they have the keys");
     assert!(took <= 3 * S, "{} ms", took / MS);
     world.run(3 * S);
-    for node in 0..count {
+    for (n, node) in world.nodes[..count].iter().enumerate() {
         let joined = |e: &&(u64, Event)| matches!(e.1, Event::Joined { .. });
-        assert_eq!(world.nodes[node].events.iter().filter(joined).count(), 1, "node {node}");
+        assert_eq!(node.events.iter().filter(joined).count(), 1, "node {n}");
     }
     world.clear_events();
     world
@@ -144,8 +144,8 @@ fn revoking_a_key_voids_all_that_it_signed() {
         Forgery::Alive(LAST_GENERATION, LAST_GENERATION),
     );
     world.run(S);
-    for node in 0..4 {
-        let seen = world.nodes[node].gossip.member(COMPROMISED).expect("listed");
+    for node in &world.nodes[..4] {
+        let seen = node.gossip.member(COMPROMISED).expect("listed");
         assert_eq!(seen.generation, LAST_GENERATION);
     }
     for node in 0..4 {
@@ -179,8 +179,8 @@ fn revoking_a_key_voids_all_that_it_signed() {
     );
     world.run(5 * S);
     assert!(world.agreed());
-    for node in 0..4 {
-        assert_eq!(world.nodes[node].gossip.member(COMPROMISED).map(|m| m.generation), Some(1));
+    for node in &world.nodes[..4] {
+        assert_eq!(node.gossip.member(COMPROMISED).map(|m| m.generation), Some(1));
     }
 }
 

@@ -423,12 +423,12 @@ fn writer_quota_protects_other_writers() {
         world.put(1, "s/mine", b"fine");
     }
     world.run(20 * S);
-    for node in 0..4 {
-        let gossip = &world.nodes[node].gossip;
+    for node in &world.nodes[..4] {
+        let gossip = &node.gossip;
         assert_eq!(gossip.range("x/").count(), 50);
         assert!(gossip.get("s/mine").is_some());
         let said = |e: &&(u64, Event)| matches!(e.1, Event::Quota { .. });
-        assert_eq!(world.nodes[node].events.iter().filter(said).count(), 1);
+        assert_eq!(node.events.iter().filter(said).count(), 1);
     }
     world.clear_events();
     world.run(60 * S);
@@ -450,8 +450,8 @@ fn tombstone_expires_without_resurrection() {
     world.run(740 * S);
     assert!(world.nodes[0].gossip.version("s/a").is_some());
     world.run(400 * S);
-    for node in 0..3 {
-        assert_eq!(world.nodes[node].gossip.version("s/a"), None, "node {node}");
+    for (n, node) in world.nodes[..3].iter().enumerate() {
+        assert_eq!(node.gossip.version("s/a"), None, "node {n}");
     }
     assert!(world.roots_equal());
 }
@@ -527,8 +527,8 @@ fn node_offline_beyond_the_tombstone_lifetime_drops_its_records() {
         world.restart_with(2, PersistedState { records, roster, saved_ms });
         assert!(world.until(10 * S, World::agreed).is_some());
         world.run(3 * S);
-        for node in 0..3 {
-            assert_eq!(world.nodes[node].gossip.range("s/").count(), kept, "{days} d, {up} s");
+        for node in &world.nodes[..3] {
+            assert_eq!(node.gossip.range("s/").count(), kept, "{days} d, {up} s");
         }
     }
 }

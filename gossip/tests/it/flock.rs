@@ -19,9 +19,9 @@ fn three_nodes_join_and_agree() {
     world.spawn(3);
     let took = world.until(5 * S, World::agreed).expect("all three are known everywhere");
     assert!(took <= S, "took {} ms", took / MS);
-    for node in 0..3 {
+    for (n, node) in world.nodes[..3].iter().enumerate() {
         let said = |e: &&(u64, Event)| matches!(e.1, Event::Joined { .. });
-        assert_eq!(world.nodes[node].events.iter().filter(said).count(), 1, "node {node}");
+        assert_eq!(node.events.iter().filter(said).count(), 1, "node {n}");
     }
     world.run(2 * S);
     let views: Vec<u32> = world.nodes.iter().map(|n| n.gossip.view()).collect();
@@ -52,10 +52,10 @@ fn joined_is_emitted_once_in_any_contact_order() {
         world.spawn_with(4, |config| config.seeds = (0..4).map(world::addr).collect());
         assert!(world.until(20 * S, World::agreed).is_some(), "seed {seed}");
         world.run(5 * S);
-        for node in 0..4 {
+        for (n, node) in world.nodes[..4].iter().enumerate() {
             let said = |e: &&(u64, Event)| matches!(e.1, Event::Joined { .. });
-            let times = world.nodes[node].events.iter().filter(said).count();
-            assert_eq!(times, 1, "seed {seed}, node {node}");
+            let times = node.events.iter().filter(said).count();
+            assert_eq!(times, 1, "seed {seed}, node {n}");
         }
     }
 }
@@ -82,9 +82,9 @@ fn a_restarted_node_is_back_at_once_and_counted_once() {
         assert!(took.is_some_and(|t| t <= 2 * S), "{took:?}");
         world.run(S);
     }
-    for node in 0..5 {
-        assert_eq!(world.nodes[node].gossip.members().count(), 4);
-        let m = world.nodes[node].gossip.member(&name(2)).expect("it is a member");
+    for node in &world.nodes[..5] {
+        assert_eq!(node.gossip.members().count(), 4);
+        let m = node.gossip.member(&name(2)).expect("it is a member");
         assert_eq!((m.state, m.generation), (State::Alive, 21));
     }
 }

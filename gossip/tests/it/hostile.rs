@@ -213,8 +213,8 @@ fn no_nonce_is_used_twice() {
     world.spawn(4);
     assert!(world.until(5 * S, World::agreed).is_some());
     let next = SecretKey::new(2, [42; 32]);
-    for node in 0..4 {
-        world.nodes[node].gossip.keys_mut().accept(&next).expect("there is room");
+    for node in &mut world.nodes[..4] {
+        node.gossip.keys_mut().accept(&next).expect("there is room");
     }
     world.run(5 * S);
     world.nodes[1].gossip.keys_mut().select(2).expect("it is held");
@@ -274,8 +274,8 @@ fn no_step_of_a_rotation_lets_a_replay_through() {
     ];
     let counted = |world: &World| world.nodes[1].gossip.key_frames().collect::<Vec<_>>();
     for step in steps {
-        for node in 0..3 {
-            step(world.nodes[node].gossip.keys_mut(), &old, &next);
+        for node in &mut world.nodes[..3] {
+            step(node.gossip.keys_mut(), &old, &next);
         }
         assert_eq!(replay(&mut world, 1, &frames), 0);
         world.run(S);

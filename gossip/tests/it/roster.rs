@@ -84,8 +84,8 @@ fn a_restart_accuses_nobody() {
             world.run(S);
         }
         let accused = |e: &(u64, Event)| matches!(e.1, Event::DeclaredDead);
-        for node in 0..12 {
-            accusations += usize::from(world.nodes[node].events.iter().any(accused));
+        for node in &world.nodes[..12] {
+            accusations += usize::from(node.events.iter().any(accused));
         }
     }
     println!("{accusations} accused");

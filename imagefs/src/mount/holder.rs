@@ -63,7 +63,7 @@ impl Holder {
         };
         let mut out = vec![VERSION];
         // Serialising plain data into a growing vector has no failure.
-        out.extend(postcard::to_stdvec(&wire).unwrap_or_default());
+        out.extend(postcard::to_vec(&wire).unwrap_or_default());
         let to = self.path(dir);
         abi::file::replace(&to, &out).map_err(|e| Error::io("write", &to, e))
     }

@@ -48,7 +48,7 @@ impl Meta {
     /// Postcard, then the SHA-256 of it.
     fn encode(&self) -> Vec<u8> {
         // Serialising plain data into a growing vector has no failure.
-        let mut out = postcard::to_stdvec(self).unwrap_or_default();
+        let mut out = postcard::to_vec(self).unwrap_or_default();
         let sum = Digest::of(&out);
         out.extend(sum.0);
         out

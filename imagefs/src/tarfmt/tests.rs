@@ -95,12 +95,12 @@ fn malformed_headers() {
     bad[0] = b'b';
     assert_eq!(fault(&bad), TarFault::Checksum);
     assert_eq!(fault(&[7; 512]), TarFault::Checksum);
-    for t in [b'S', b'D', b'M', b'V', b'N', b'A', b'X', b'?'] {
+    for t in *b"SDMVNAX?" {
         assert_eq!(fault(&plain(b"a", t, 0)), TarFault::Type(t));
     }
     // What has no data has none, whatever its header says; readers disagree on a directory of V7
     // alone.
-    for t in [b'1', b'2', b'3', b'4', b'5', b'6'] {
+    for t in *b"123456" {
         let tar = [plain(b"a", t, 700), plain(b"b", b'0', 0)].concat();
         let sizes: Vec<u64> = parse(&tar, 99).unwrap().iter().map(|m| m.size).collect();
         assert_eq!(sizes, [0, 0], "{t}");

@@ -449,7 +449,8 @@ impl PodSpec {
     /// [`Error::Spec`] when it is larger than [`SPEC_BYTES_MAX`].
     pub fn encode(&self) -> Result<Vec<u8>> {
         let too_big = Error::Spec { field: "pod".into(), why: "the spec is larger than 1 MiB" };
-        let bytes = postcard::to_extend(self, vec![SPEC_VERSION]).map_err(|_| too_big.clone())?;
+        let mut bytes = vec![SPEC_VERSION];
+        postcard::to_extend(self, &mut bytes).map_err(|_| too_big.clone())?;
         if bytes.len() > SPEC_BYTES_MAX { Err(too_big) } else { Ok(bytes) }
     }
 

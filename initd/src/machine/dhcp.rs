@@ -251,10 +251,9 @@ fn printable(bytes: &[u8]) -> Option<String> {
 
 /// Parses an untrusted list of host addresses, keeping only as many as are ever used.
 fn addresses(bytes: &[u8]) -> Vec<Ipv4Addr> {
-    let read = |b: &[u8]| b.try_into().ok().map(|b: [u8; 4]| Ipv4Addr::from(b));
-    bytes
-        .chunks_exact(4)
-        .filter_map(read)
+    let (all, _) = bytes.as_chunks::<4>();
+    all.iter()
+        .map(|octets| Ipv4Addr::from(*octets))
         .filter(|ip| !ip.is_unspecified() && !ip.is_multicast() && !ip.is_broadcast())
         .take(NTP_MAX)
         .collect()

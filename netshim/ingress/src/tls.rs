@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use pki::chain::{self, covering};
 use rustls::ServerConfig;
-use rustls::crypto::ring::{Ticketer, default_provider};
+use rustls::crypto::ring::Ticketer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ProducesTickets, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -86,7 +86,7 @@ impl Configs {
 
 #[inline]
 fn config(resolver: Arc<Resolver>, verifier: Arc<dyn ClientCertVerifier>) -> Option<ServerConfig> {
-    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(pki::tls_provider()))
         .with_safe_default_protocol_versions()
         .ok()?
         .with_client_cert_verifier(verifier)

@@ -74,6 +74,13 @@ fn common_name(name: &str) -> rcgen::DistinguishedName {
     whole
 }
 
+/// The algorithms of TLS connections.
+#[must_use]
+#[expect(deprecated, reason = "ADR 004 says why TLS stays on ring")]
+pub fn tls_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

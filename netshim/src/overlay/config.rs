@@ -68,7 +68,7 @@ impl Config {
     /// A digest of the settings that a running process cannot change.
     pub(super) fn digest(&self) -> String {
         let fixed = (self.bind, &self.static_key, &self.psk, self.range4, self.gso, self.workers);
-        let bytes = postcard::to_extend(&fixed, Vec::new()).unwrap_or_default();
+        let bytes = postcard::to_vec(&fixed).unwrap_or_default();
         let digest = ring::digest::digest(&ring::digest::SHA256, &bytes);
         let first = digest.as_ref().first_chunk().copied().unwrap_or_default();
         format!("{:x}", u64::from_be_bytes(first))

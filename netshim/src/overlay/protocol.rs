@@ -132,7 +132,8 @@ pub(super) fn send(
     message: &impl Serialize,
     fds: &[OwnedFd],
 ) -> io::Result<()> {
-    let mut bytes = postcard::to_extend(message, vec![0; 4]).map_err(io::Error::other)?;
+    let mut bytes = vec![0; 4];
+    postcard::to_extend(message, &mut bytes).map_err(io::Error::other)?;
     let len = u32::try_from(bytes.len() - 4).map_err(io::Error::other)?;
     bytes.splice(..4, len.to_be_bytes());
     send_bytes(socket, &bytes, fds)
@@ -196,7 +197,7 @@ mod tests {
     use super::*;
 
     fn bytes(message: &impl Serialize) -> Vec<u8> {
-        postcard::to_extend(message, Vec::new()).unwrap()
+        postcard::to_vec(message).unwrap()
     }
 
     #[test]

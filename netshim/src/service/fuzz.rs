@@ -36,7 +36,7 @@ pub fn service(bytes: &[u8]) {
     assert!(kept(file).count() <= file.len() / 32 + 1);
     services.restore(0, 0, file);
     let mut now_us = 1;
-    for op in ops.chunks_exact(6).take(OPS_MAX) {
+    for op in ops.as_chunks::<6>().0.iter().take(OPS_MAX) {
         let [what, port, n, flags, time, protocol] = [op[0], op[1], op[2], op[3], op[4], op[5]];
         now_us += u64::from(time) * 50_000;
         let replica = replica(n % 6);

@@ -32,8 +32,7 @@ impl Sessions {
             let sessions = sessions.map(|session| Some(session?.save()));
             records.push(PeerRecord { key: peer.key, roamed: peer.roamed, sessions });
         }
-        postcard::to_extend(&(VERSION, self.my_macs.fingerprint(), records), Vec::new())
-            .unwrap_or_default()
+        postcard::to_vec(&(VERSION, self.my_macs.fingerprint(), records)).unwrap_or_default()
     }
 
     /// Continues the sessions with peers that are listed, before any packet has been handled. The

@@ -33,7 +33,7 @@ impl ReplayWindow {
         };
         let word = self.0.get((counter / WORD_PACKETS) as usize % WORDS);
         counter < COUNTER_END
-            && word.is_some_and(|word| word.fetch_update(Relaxed, Relaxed, mark).is_ok())
+            && word.is_some_and(|word| word.try_update(Relaxed, Relaxed, mark).is_ok())
     }
 
     /// One above the highest counter seen.

@@ -64,9 +64,9 @@ pub(super) fn first_boot_grow_persist(env: &Env, test: &str) -> Result<Outcome> 
     ready(&mut ctls[0], "hello", 3, seconds(60))?;
     drop(ctls);
 
-    for n in 0..3 {
-        cluster.vms[n].kill()?;
-        cluster.vms[n].plan().disks[0].grow(LARGE)?;
+    for vm in &mut cluster.vms {
+        vm.kill()?;
+        vm.plan().disks[0].grow(LARGE)?;
     }
     for n in 0..3 {
         cluster.power_on(n)?;
@@ -95,9 +95,9 @@ pub(super) fn first_boot_grow_persist(env: &Env, test: &str) -> Result<Outcome> 
     let back = cluster.vms[0].age().as_secs_f64();
     layer_is_bounded(&mut ctls)?;
     drop(ctls);
-    for n in 0..3 {
-        cluster.vms[n].kill()?;
-        let disk = &cluster.vms[n].plan().disks[0];
+    for vm in &mut cluster.vms {
+        vm.kill()?;
+        let disk = &vm.plan().disks[0];
         let found = disk.ext4()?;
         ensure!(found.label == LABEL && found.size_bytes == LARGE << 20, "{found:?}");
     }

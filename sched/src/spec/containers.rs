@@ -22,7 +22,7 @@ pub struct Containers {
 impl Containers {
     /// Keeps only the encoded form.
     pub fn pack(&mut self) {
-        if let Some(Ok(bytes)) = self.decoded.get().map(postcard::to_allocvec)
+        if let Some(Ok(bytes)) = self.decoded.get().map(postcard::to_vec)
             && postcard::from_bytes::<Vec<Container>>(&bytes).ok().as_ref() == self.decoded.get()
         {
             *self = Self { packed: bytes.as_slice().into(), decoded: OnceLock::new() };

@@ -52,7 +52,7 @@ type Extensions = Vec<(usize, &'static str, Vec<u8>)>;
 const POD: usize = usize::MAX;
 
 fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("internal error: cannot encode a spec for hashing")
+    postcard::to_vec(value).expect("internal error: cannot encode a spec for hashing")
 }
 
 fn unless_default<T: Serialize + Default + PartialEq>(value: &T) -> Option<Vec<u8>> {

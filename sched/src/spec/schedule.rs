@@ -354,7 +354,7 @@ mod tests {
                     assert_eq!(times.last(next), Some(next), "{rule} {pattern} at {next}");
                     assert_eq!(
                         times.last(next - 1).filter(|last| *last >= at),
-                        Some(at).filter(|_| count > 0),
+                        (count > 0).then_some(at),
                         "{rule} {pattern} before {next}"
                     );
                     (at, count) = (next, count + 1);

@@ -245,10 +245,10 @@ impl Claims {
         let node = claim.record.node.clone();
         let (subnet, own) = packed::split(&mut claim.record, Vec::new())?;
         let node = [&subnet, node.as_bytes()].concat();
-        let shape = postcard::to_allocvec(&claim.record).expect(ENCODES);
+        let shape = postcard::to_vec(&claim.record).expect(ENCODES);
         let [node, shape] = [node, shape].map(|bytes| self.strings.acquire(bytes).0);
         let head = Head { id: id.0, node, shape, seen_ms: claim.seen_us / 1000 };
-        Some([postcard::to_allocvec(&head).expect(ENCODES), own].concat())
+        Some([postcard::to_vec(&head).expect(ENCODES), own].concat())
     }
 
     fn release(&mut self, at: Handle) {

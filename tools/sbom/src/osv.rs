@@ -230,7 +230,7 @@ fn severity(advisory: &Value, affected: &Value) -> Severity {
         &advisory["database_specific"]["severity"],
     ];
     let by_vector = scores().filter_map(|vector| {
-        let v3 = cvss::v3::Base::from_str(vector).ok().map(|base| base.severity());
+        let v3 = cvss::v3::Vector::from_str(vector).ok().map(|it| it.score().severity());
         let rating =
             v3.or_else(|| Some(cvss::v4::Vector::from_str(vector).ok()?.score().severity()))?;
         rating.as_str().parse().ok()

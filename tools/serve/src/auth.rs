@@ -47,7 +47,7 @@ pub(super) struct LinkTokens {
 impl LinkTokens {
     pub(super) fn new(connection: Connection, address: SocketAddr) -> Result<(Self, Links)> {
         let token = |role| random_secret().map(|secret| format!("{role}-{secret:.32}"));
-        let operator = Some(token("operate")?).filter(|_| address.ip().is_loopback());
+        let operator = address.ip().is_loopback().then_some(token("operate")?);
         let (viewer, link) =
             (token("view")?, |token: &String| format!("http://{address}/#{token}"));
         let links = Links { operator: operator.as_ref().map(link), viewer: link(&viewer) };

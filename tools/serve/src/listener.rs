@@ -24,7 +24,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct Peer(pub(super) IpAddr);
 
 pub(super) fn tls(certificate: Arc<CertifiedKey>) -> Result<TlsAcceptor> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(pki::tls_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()

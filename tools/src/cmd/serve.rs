@@ -49,7 +49,6 @@ pub(super) fn serve(global: &Global, dir: &Path) -> Result<()> {
 }
 
 /// The process that the service starts for an upload. Its errors go to the service's log.
-#[must_use]
 pub fn run_upload() -> ExitCode {
     let result = serve::run_upload().inspect_err(|error| eprintln!("quelea: {error:#}"));
     if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

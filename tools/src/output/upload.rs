@@ -4,7 +4,6 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 /// Returns a function that advances a bar by some bytes, and clears it for 0. The bar is hidden
 /// unless standard error is a terminal.
-#[must_use]
 pub fn bar(total_bytes: u64) -> Box<dyn FnMut(u64) + Send + Sync> {
     if !super::fancy() {
         return Box::new(|_| {});

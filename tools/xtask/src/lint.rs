@@ -10,11 +10,12 @@ use crate::packages::Requirement;
 use crate::run;
 use crate::test::Run;
 
-pub(crate) const PROGRAMS: &[Requirement] = &[("shellcheck", "shellcheck"), ("npm", "npm")];
+pub(crate) const PROGRAMS: &[Requirement] = &[("shellcheck", "shellcheck")];
 
-/// They run on Node.js 18, which Debian 12 has.
+/// The oldest supported release of Node.js. Debian's and Ubuntu's packages are older.
+const NODE: u32 = 26;
 const PACKAGES: [&str; 4] =
-    ["eslint@9.39.5", "@eslint/js@9.39.5", "typescript@5.9.3", "@types/node@18.19.130"];
+    ["eslint@10.17.0", "@eslint/js@10.0.1", "typescript@7.1.2", "@types/node@26.6.13"];
 /// Undefined names are left to the check of types, which knows those of browsers and Node.js.
 /// The dashboard looks for control characters on purpose.
 const ESLINT_CONFIG: &str = "import js from '@eslint/js';
@@ -90,8 +91,24 @@ fn install() -> Result<PathBuf> {
     Ok(dir)
 }
 
+/// Fails unless a supported Node.js is in `PATH`.
+pub(crate) fn check_node() -> Result<()> {
+    let version = run::output(Command::new("node").arg("--version")).unwrap_or_default();
+    ensure!(
+        is_supported_node(&version),
+        "the checks of JavaScript need Node.js {NODE} or later in PATH; see https://nodejs.org"
+    );
+    Ok(())
+}
+
+fn is_supported_node(version: &str) -> bool {
+    let major = version.trim_start_matches('v').split('.').next().unwrap_or_default();
+    major.parse().is_ok_and(|major: u32| major >= NODE)
+}
+
 /// Installs packages in a directory, without running their scripts.
 pub(crate) fn npm_install(dir: &Path, packages: &[&str]) -> Result<()> {
+    check_node()?;
     let mut npm = Command::new("npm");
     npm.args(["install", "--ignore-scripts", "--no-audit", "--prefix"]);
     run::output(npm.arg(dir).args(packages)).map(drop)
@@ -112,6 +129,12 @@ mod tests {
         ] {
             assert_eq!(names_its_shell(name, text), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn an_older_or_missing_node_is_refused() {
+        let versions = ["v26.15.1\n", "v100.0.0\n", "v18.20.4\n", ""];
+        assert_eq!(versions.map(is_supported_node), [true, true, false, false]);
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl Trust {
             return Ok(config.clone());
         }
         // All of rustls's algorithms: the flock's own list is too short for public servers.
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pki::tls_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(self.roots())

@@ -26,6 +26,9 @@ mod link;
 mod tests;
 mod view;
 
+// Only for the features that Cargo.toml gives to chitchat's compression.
+use zstd as _;
+
 use std::net::{Ipv4Addr, SocketAddr};
 
 use compact::{BTreeMap, Sort as _};

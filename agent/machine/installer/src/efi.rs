@@ -83,7 +83,7 @@ pub(crate) fn register(disks: &[String], is_new: bool) -> Result<(), EntryError>
         return Err(EntryError::Bios);
     }
     let order = fs::read(path("BootOrder")).unwrap_or_default();
-    let order = order.chunks_exact(2).skip(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
+    let order = order.as_chunks::<2>().0.iter().skip(2).map(|pair| u16::from_le_bytes(*pair));
     let (mut ours, others): (Vec<u16>, Vec<u16>) = order.partition(is_ours);
     if is_new {
         ours.drain(..).try_for_each(|number| fs::remove_file(entry_path(number)))?;

@@ -162,7 +162,7 @@ impl Order {
         if let Action::Upgrade { trial_s, cmdline } = &self.action {
             crate::upgrade::check_arguments(cmdline.as_deref(), *trial_s)?;
         }
-        let signed = key.sign_for(DOMAIN, postcard::to_stdvec(self).map_err(bad)?).to_bytes()?;
+        let signed = key.sign_for(DOMAIN, postcard::to_vec(self).map_err(bad)?).to_bytes()?;
         Ok([&u32::try_from(signed.len()).map_err(bad)?.to_be_bytes()[..], &signed].concat())
     }
 
@@ -200,7 +200,7 @@ pub struct RackOrder<'a> {
 impl RackOrder<'_> {
     fn payload(&self) -> Result<Vec<u8>, Error> {
         let digest = ring::digest::digest(&ring::digest::SHA256, self.text.as_bytes());
-        postcard::to_stdvec(&(self.node, self.challenge, digest.as_ref())).map_err(bad)
+        postcard::to_vec(&(self.node, self.challenge, digest.as_ref())).map_err(bad)
     }
 
     /// The signed order, in hex.

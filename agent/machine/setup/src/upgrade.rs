@@ -97,7 +97,7 @@ impl Order {
     /// The head of the request: the length of the signed order, and the order.
     pub fn sign(&self, key: &OperatorKey) -> Result<Vec<u8>, Error> {
         self.check()?;
-        let payload = postcard::to_stdvec(self).map_err(|e| bad(e.to_string()))?;
+        let payload = postcard::to_vec(self).map_err(|e| bad(e.to_string()))?;
         let signed = key.sign_for(DOMAIN, payload).to_bytes()?;
         let length = u32::try_from(signed.len()).map_err(|e| bad(e.to_string()))?;
         Ok([&length.to_be_bytes()[..], &signed].concat())
@@ -124,7 +124,7 @@ impl Order {
 
     /// The id that a node reports while it runs this image.
     pub fn image(&self) -> String {
-        let payload = postcard::to_stdvec(self).unwrap_or_default();
+        let payload = postcard::to_vec(self).unwrap_or_default();
         identity::hex::encode(digest(&SHA256, &payload).as_ref()).chars().take(12).collect()
     }
 

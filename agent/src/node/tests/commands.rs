@@ -82,7 +82,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             let stopped = rng.random_ratio(1, 4);
             let submission = rig.submission(&document(rng, app));
             let body = Submission { stopped, ..submission }.encode();
-            let body = Some(body).filter(|_| rng.random_ratio(7, 8));
+            let body = rng.random_ratio(7, 8).then_some(body);
             let record = rig.operator.record(&key, last.as_ref(), body);
             let _ = rig.command(Submit { record, is_restored: false, from: String::new() });
         }
@@ -152,7 +152,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
             }
         }
         "MoveFiles" => {
-            let to = Some(to).filter(|_| rng.random());
+            let to = rng.random::<bool>().then_some(to);
             let _ =
                 rig.command(MoveFiles { owner, to, is_forced: false, grants: Default::default() });
         }
@@ -181,7 +181,7 @@ fn run_random(name: &str, rig: &mut Rig, rng: &mut StdRng, moving: &mut Moves) {
         }
         "BeginCreation" | "EndCreation" => {
             let adopt = LocalVolume { app: "kv".into(), slot, volume: "data".into() };
-            let adopt = Some(adopt).filter(|_| rng.random());
+            let adopt = rng.random::<bool>().then_some(adopt);
             let source = adopt.as_ref().map(|_| (owner, None));
             let (owner, request) =
                 (Owner::named("default", "new"), CreateVolume { adopt, ..Default::default() });

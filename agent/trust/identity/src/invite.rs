@@ -64,7 +64,7 @@ impl Invite {
     /// # Errors
     /// The kernel gave no random bytes.
     pub fn seal(&self, ring: &Ring) -> Result<String, Error> {
-        let mut text = postcard::to_stdvec(self).map_err(|error| malformed(&error.to_string()))?;
+        let mut text = postcard::to_vec(self).map_err(|error| malformed(&error.to_string()))?;
         let mut nonce = [0; NONCE_LEN];
         random(&mut nonce)?;
         let secrets = ring.derive(PURPOSE);

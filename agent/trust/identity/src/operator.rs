@@ -151,7 +151,7 @@ impl SignedOrder {
     pub fn to_bytes(&self) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![VERSION];
         bytes.extend(
-            postcard::to_stdvec(self)
+            postcard::to_vec(self)
                 .map_err(|e| Error::Malformed { what: "signed request", reason: e.to_string() })?,
         );
         Ok(bytes)

@@ -24,8 +24,7 @@ pub fn decode_array<const N: usize>(text: &str) -> Option<[u8; N]> {
         return None;
     }
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        let [high, low] = pair else { return None };
+    for (byte, [high, low]) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
         let digit = |d: &u8| char::from(*d).to_digit(16);
         *byte = u8::try_from(digit(high)? * 16 + digit(low)?).ok()?;
     }

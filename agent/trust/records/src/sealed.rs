@@ -76,7 +76,7 @@ impl Bind<'_> {
     /// An unambiguous encoding: postcard prefixes each string with its length.
     fn bytes(&self) -> Vec<u8> {
         let fields = (DOMAIN, self.namespace, self.name, self.generation);
-        postcard::to_stdvec(&fields).expect("internal error: cannot encode a secret")
+        postcard::to_vec(&fields).expect("internal error: cannot encode a secret")
     }
 }
 
@@ -378,9 +378,9 @@ impl SealedValue {
     /// The associated data of the ciphertext.
     fn associated_data(&self, bind: &Bind<'_>) -> Vec<u8> {
         let associated_data = if self.envelope.is_empty() {
-            postcard::to_stdvec(&(bind.bytes(), &self.circle, &self.keys, self.pages))
+            postcard::to_vec(&(bind.bytes(), &self.circle, &self.keys, self.pages))
         } else {
-            postcard::to_stdvec(&(bind.bytes(), &self.envelope))
+            postcard::to_vec(&(bind.bytes(), &self.envelope))
         };
         associated_data.expect("internal error: cannot encode a secret")
     }

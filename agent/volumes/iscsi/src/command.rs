@@ -109,7 +109,7 @@ impl Commands<'_> {
 impl Lun for Commands<'_> {
     fn read(&self, query: Query) -> Result<Vec<u64>> {
         let data = self.query(query as u8)?;
-        let keys = data.chunks_exact(8).map(|key| u64::from_be_bytes(field(key, 0)));
+        let keys = data.as_chunks::<8>().0.iter().map(|key| u64::from_be_bytes(*key));
         Ok(keys.take(if matches!(query, Query::Keys) { KEYS_MAX } else { 1 }).collect())
     }
 

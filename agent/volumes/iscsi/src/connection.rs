@@ -222,7 +222,7 @@ mod tests {
         ];
         let (next_status, sent) = exchange(Transfer::Out, &mut [1, 2, 3, 4], &pdus);
         assert_eq!(next_status.unwrap(), 42);
-        let headers = sent.chunks_exact(HEADER_BYTES).map(|it| (it[0], it[23]));
+        let headers = sent.as_chunks::<HEADER_BYTES>().0.iter().map(|it| (it[0], it[23]));
         assert_eq!(Vec::from_iter(headers), [(1, 4), (0x40, 5), (5, 6)]);
         assert!(sent.ends_with(&[1, 2, 3, 4]));
     }

@@ -156,7 +156,8 @@ impl Fetcher {
         let locked = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
         let locked = self.unlocked.wait_while(locked, |locked| locked.contains(&blob.digest));
         locked.unwrap_or_else(PoisonError::into_inner).push(blob.digest);
-        Some(BlobLock(self, blob.digest)).filter(|_| !self.store.has(blob))
+        let lock = BlobLock(self, blob.digest);
+        (!self.store.has(blob)).then_some(lock)
     }
 
     /// Fetches one image. Returns once it is complete and linked, or all sources have failed.

@@ -480,8 +480,8 @@ pub fn chaos_in(
                 .is_some(),
         "views stay different: {views:?}"
     );
-    for node in 0..count {
-        assert_eq!(world.nodes[node].gossip.members().count(), count - 1);
+    for node in &world.nodes[..count] {
+        assert_eq!(node.gossip.members().count(), count - 1);
     }
     (members, maps)
 }

@@ -60,8 +60,8 @@ proptest! {
             same!(maps, |it| hasher.hash_one(it));
             assert!(maps.0.leaves.iter().all(|leaf| (1..=LEAF_MAX).contains(&leaf.len())));
         }
-        same!(maps, |it| (postcard::to_stdvec(it), it));
-        assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&maps.1).unwrap()), Ok(maps.0));
+        same!(maps, |it| (postcard::to_vec(it), it));
+        assert_eq!(postcard::from_bytes(&postcard::to_vec(&maps.1).unwrap()), Ok(maps.0));
     }
 
     #[test]
@@ -71,8 +71,8 @@ proptest! {
         same!(sets, |[a, b]| (Vec::from_iter(a.union(b)), Vec::from_iter(a.intersection(b))));
         same!(sets, |[a, b]| Vec::from_iter(a.difference(b).chain(a.symmetric_difference(b))));
         same!(sets, |[a, b]| (a.is_subset(b), a.is_superset(b), a.is_disjoint(b), a < b, a == b));
-        same!(sets, |[a, _]| (a.insert(3), a.remove(&4), a.pop_first(), postcard::to_stdvec(a), a));
-        assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&sets.1).unwrap()), Ok(sets.0));
+        same!(sets, |[a, _]| (a.insert(3), a.remove(&4), a.pop_first(), postcard::to_vec(a), a));
+        assert_eq!(postcard::from_bytes(&postcard::to_vec(&sets.1).unwrap()), Ok(sets.0));
     }
 }
 

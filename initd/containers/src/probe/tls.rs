@@ -25,6 +25,7 @@ fn fault(error: impl ToString) -> Fault {
 
 impl Session {
     pub(super) fn new(request: &[u8]) -> Result<Self, Fault> {
+        #[expect(deprecated, reason = "ADR 004 says why TLS stays on ring")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier =
             AnyCertificate(provider.signature_verification_algorithms.supported_schemes());

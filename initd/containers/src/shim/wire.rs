@@ -311,7 +311,8 @@ pub struct ExecSpec {
 pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Vec<u8>> {
     let too_big =
         Error::Format { what: "pod supervisor message", why: "the message is larger than 64 KiB" };
-    let bytes = postcard::to_extend(message, vec![WIRE_VERSION]).map_err(|_| too_big.clone())?;
+    let mut bytes = vec![WIRE_VERSION];
+    postcard::to_extend(message, &mut bytes).map_err(|_| too_big.clone())?;
     if bytes.len() > MESSAGE_BYTES_MAX { Err(too_big) } else { Ok(bytes) }
 }
 

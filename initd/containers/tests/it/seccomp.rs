@@ -130,13 +130,13 @@ fn oracle(compat: bool) -> Option<Vec<Insn>> {
     assert!(out.status.success(), "{:?} {}", out.status, String::from_utf8_lossy(&out.stderr));
     assert_eq!(String::from_utf8_lossy(&out.stderr), "", "a name that libseccomp does not know");
     let _ = std::fs::remove_dir_all(&dir);
-    let insn = |b: &[u8]| Insn {
+    let insn = |b: &[u8; 8]| Insn {
         code: u16::from_le_bytes([b[0], b[1]]),
         jt: b[2],
         jf: b[3],
         k: u32::from_le_bytes([b[4], b[5], b[6], b[7]]),
     };
-    Some(out.stdout.chunks_exact(8).map(insn).collect())
+    Some(out.stdout.as_chunks::<8>().0.iter().map(insn).collect())
 }
 
 #[test]

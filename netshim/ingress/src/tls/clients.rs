@@ -7,7 +7,6 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::header::HeaderValue;
 use pki::version1::Leaf;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -44,12 +43,12 @@ impl Verifier {
         let authorities = Vec::from_iter(pems.iter().filter_map(|pem| {
             let mut roots = RootCertStore::empty();
             pki::roots::add(&mut roots, pki::pem::chain(pem.as_bytes()));
-            let (roots, provider) = (Arc::new(roots), default_provider().into());
+            let (roots, provider) = (Arc::new(roots), pki::tls_provider().into());
             let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider);
             Some(Authority { pem: pem.clone(), roots, verifier: verifier.build().ok()? })
         }));
         let subjects = authorities.iter().flat_map(|one| one.roots.subjects()).collect();
-        let algorithms = default_provider().signature_verification_algorithms;
+        let algorithms = pki::tls_provider().signature_verification_algorithms;
         (!authorities.is_empty()).then_some(Self { authorities, subjects, algorithms })
     }
 

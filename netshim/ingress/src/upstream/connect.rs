@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rustix::net::sockopt;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::net::{TcpSocket, TcpStream};
@@ -67,7 +66,7 @@ async fn tcp(target: &Target) -> io::Result<TcpStream> {
 }
 
 fn connector(protocol: &[u8]) -> Option<TlsConnector> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(pki::tls_provider()));
     let builder = builder.with_safe_default_protocol_versions().ok()?.dangerous();
     let builder = builder.with_custom_certificate_verifier(Arc::new(AnyCertificate));
     let mut config = builder.with_no_client_auth();
@@ -111,6 +110,6 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
+        pki::tls_provider().signature_verification_algorithms.supported_schemes()
     }
 }

@@ -73,9 +73,7 @@ fn a_replica_may_speak_tls_with_any_certificate() {
     let (to, seen) = replica("");
     let pem = with_tls(Setup::default()).0.certificates.remove(0).pem;
     let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect();
-    let config = rustls::ServerConfig::builder_with_provider(
-        rustls::crypto::ring::default_provider().into(),
-    );
+    let config = rustls::ServerConfig::builder_with_provider(pki::tls_provider().into());
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config =
         config.with_single_cert(chain, PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap());

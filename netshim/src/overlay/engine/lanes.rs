@@ -108,7 +108,7 @@ impl<R: Rng> Engine<R> {
             view.probes.due_us = now_us + PROBE_US;
             for lane in (1..LANES_PER_WORKER).filter(|n| wanted >> n & 1 != 0) {
                 let lane = Lane(base + lane);
-                credit(lane).map(|it| it.fetch_update(Relaxed, Relaxed, |n| n.checked_sub(1)));
+                credit(lane).map(|it| it.try_update(Relaxed, Relaxed, |n| n.checked_sub(1)));
                 let mut probe = [0; PROBE_BYTES];
                 let meta = Meta { part: Part::Probe, frame: lane.0, ..Meta::WHOLE };
                 probe[DATA_HEADER_LEN..DATA_HEADER_LEN + META_LEN].copy_from_slice(&meta.emit());

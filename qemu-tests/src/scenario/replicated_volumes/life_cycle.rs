@@ -174,8 +174,8 @@ fn deletion(rack: &mut Rack) -> Result<()> {
     rack.quelea(&["rm", "counter"])?;
     eprintln!("{}", rack.quelea(&["volume", "rm", "data"])?);
     eventually(seconds(60), "the copies leave the kernel", || {
-        for machine in 0..3 {
-            let devices = rack.ctls[machine].list("/sys/block")?;
+        for ctl in &mut rack.ctls[..3] {
+            let devices = ctl.list("/sys/block")?;
             ensure!(!devices.iter().any(|it| it.starts_with("drbd")), "{devices:?}");
         }
         Ok(())

@@ -65,7 +65,7 @@ pub(crate) fn connector(
     pin: Option<Fingerprint>,
     trust_store: &[PathBuf],
 ) -> Result<TlsConnector, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(pki::tls_provider());
     let trust = pin.map_or_else(|| Trust::Roots(pki::roots::load(trust_store)), Trust::Pin);
     let verifier = Verifier { trust, algorithms: provider.signature_verification_algorithms };
     let mut config = ClientConfig::builder_with_provider(provider)

@@ -56,7 +56,7 @@ impl Host {
     /// Returns the candidate API addresses, the one that `ssh` uses first.
     fn addresses(&self) -> Vec<SocketAddr> {
         // Another machine may have the private address of one behind NAT.
-        let own = Some(self.address).filter(|_| self.translated.is_empty());
+        let own = self.translated.is_empty().then_some(self.address);
         let all =
             host_addresses(self.hostname.as_deref()).into_iter().chain(self.translated.clone());
         let mut addresses = Vec::from_iter(all.chain(own).map(|ip| SocketAddr::new(ip, API_PORT)));

@@ -74,7 +74,7 @@ async fn store(call: &Call, key: &str, entry: Option<Entry>) -> Result<()> {
     let kept = &entries[entries.len().saturating_sub(REQUESTS_MAX)..];
     let body = ConfigObject { bytes: serde_json::to_vec(kept)? }.to_body();
     let name = Key::Config(call.project(), CONFIG).to_string();
-    let body = Some(body).filter(|_| !kept.is_empty());
+    let body = (!kept.is_empty()).then_some(body);
     call.context
         .submit(&call.context.operator()?.record(&name, last.as_ref(), body))
         .await

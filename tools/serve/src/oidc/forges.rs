@@ -52,7 +52,7 @@ impl<'a> Job<'a> {
         };
         let (name, event) = (text(["ref", "ref_path"]), text(["event_name", "pipeline_source"]));
         let branch = match claims["project_path"].is_string() {
-            true => Some(name).filter(|_| claims["ref_type"] == "branch"),
+            true => (claims["ref_type"] == "branch").then_some(name),
             false => name.strip_prefix("refs/heads/"),
         };
         let is_request = event.contains("pull_request") || event.contains("merge_request");
@@ -61,7 +61,7 @@ impl<'a> Job<'a> {
         let file = text(["workflow_ref", "ci_config_ref_uri"]).split('@').next().unwrap_or("");
         let own = match file.split_once("//") {
             Some((project, path)) => {
-                Some(path).filter(|_| project.split_once('/').map(|it| it.1) == Some(repository))
+                (project.split_once('/').map(|it| it.1) == Some(repository)).then_some(path)
             }
             None => file.strip_prefix(repository).and_then(|it| it.strip_prefix('/')),
         };

@@ -177,7 +177,7 @@ pub(super) async fn relay(with: Session, terminal: bool, stdin: bool) -> Result<
 pub(super) async fn relay_interrupt(with: Session, stdin: bool) -> Result<Exit> {
     let (sender, frames) = mpsc::channel(INPUT_MAX);
     let interrupt = async {
-        terminated(SignalKind::interrupt()).await?;
+        let _ = terminated(SignalKind::interrupt()).await?;
         let again = async {
             let _ = sender.send((Kind::Interrupt, Vec::new())).await;
             terminated(SignalKind::interrupt()).await

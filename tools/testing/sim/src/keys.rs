@@ -29,7 +29,7 @@ fn count(signed: u64, verified: u64) {
 /// A key is derived from the name: no simulated node guesses another's.
 fn public(of: &str) -> [u8; 32] {
     let mut key = [0; 32];
-    for (part, slot) in key.chunks_exact_mut(8).enumerate() {
+    for (part, slot) in key.as_chunks_mut::<8>().0.iter_mut().enumerate() {
         slot.copy_from_slice(&stable(&[b"key", of.as_bytes(), &[part as u8]]).to_le_bytes());
     }
     key

@@ -9,7 +9,7 @@ use testkit::Flock;
 use super::{Better, Figure, Report};
 use crate::run;
 
-const PACKAGES: [&str; 2] = ["playwright-core@1.56.1", "axe-core@4.10.3"];
+const PACKAGES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.2"];
 
 /// Runs only the tests, because speed depends on the machine.
 pub(crate) fn stage() -> Result<()> {
@@ -17,7 +17,7 @@ pub(crate) fn stage() -> Result<()> {
 }
 
 /// Each with its Debian package.
-pub(crate) const PROGRAMS: &[(&str, &str)] = &[("chromium", "chromium"), ("npm", "npm")];
+pub(crate) const PROGRAMS: &[(&str, &str)] = &[("chromium", "chromium")];
 
 /// The pictures of the docs, each with its screenshot.
 const PICTURES: [(&str, &str); 3] = [

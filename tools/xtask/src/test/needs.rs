@@ -139,6 +139,9 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
         problems.push("the clone lacks the commits of the releases; run `git fetch --unshallow`");
     }
     ensure!(problems.is_empty(), "this machine cannot run the tests:\n  {}", problems.join("\n  "));
+    if any(&["lint", "dashboard", "serve"]) {
+        lint::check_node()?;
+    }
 
     let plan = Plan::new(&Vec::from_iter(stages.iter().flat_map(|stage| packages(stage, tier))));
     let lacks_restic = any(&["unit", "released", "upgrade"]) && !backups::has_restic();

@@ -184,7 +184,7 @@ impl Session {
             agreed.extend_from_slice(value.to_string().as_bytes());
             agreed.push(0);
         };
-        for pair in options.chunks_exact(2) {
+        for pair in options.as_chunks::<2>().0 {
             let value = pair[1].parse::<usize>();
             match (pair[0].to_ascii_lowercase().as_str(), value) {
                 ("blksize", Ok(n @ 8..=65464)) => {

@@ -98,7 +98,7 @@ impl Api for Connection {
     }
 
     async fn other_live_node(&self, node: &str) -> Result<Option<Self>, Error> {
-        Ok(Some(self.connect(node).await?).filter(|_| !node.is_empty() && node != self.node))
+        Ok((!node.is_empty() && node != self.node).then_some(self.connect(node).await?))
     }
 
     async fn signed_record(&self, _: &str) -> Result<Option<Record>, Error> {

@@ -78,7 +78,7 @@ pub(super) fn put(out: &mut Vec<u8>, frame: &Frame<'_>) -> io::Result<()> {
     match frame {
         Frame::Control(control) => {
             out.push(CONTROL);
-            out.extend(postcard::to_allocvec(control).map_err(io::Error::other)?);
+            out.extend(postcard::to_vec(control).map_err(io::Error::other)?);
         }
         Frame::Data { offset, bytes } => {
             out.push(DATA);

@@ -48,6 +48,7 @@ impl Keys {
         let names = vec!["localhost".to_owned()];
         let cert = rcgen::CertificateParams::new(names).unwrap().signed_by(&own, &issuer).unwrap();
         let own = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.serialize_der()));
+        #[expect(deprecated, reason = "ADR 004 says why TLS stays on ring")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -63,7 +63,7 @@ fn build(files: &[(&str, &str)], missing: &[&str]) -> Inventory {
     Inventory::build(&Vec::from_iter(files.iter().map(file)), &|path| {
         let real_path = path.to_str()?.replace("by-path/pci-0-card", "card0").into();
         let file = HostFile { real_path, is_device: path.starts_with("/dev") };
-        Some(file).filter(|_| !missing.iter().any(|gone| path == Path::new(gone)))
+        (!missing.iter().any(|gone| path == Path::new(gone))).then_some(file)
     })
 }
 

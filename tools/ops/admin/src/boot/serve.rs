@@ -265,7 +265,7 @@ impl CredentialStore {
             std::fs::copy(&ring, dir.join(identity::rotation::FILE))
                 .with_context(|| format!("cannot copy {}", ring.display()))?;
         }
-        let ring = Some(&identity::rotation::FILE).filter(|_| ring.exists());
+        let ring = ring.exists().then_some(&identity::rotation::FILE);
         CREDENTIALS
             .iter()
             .chain(ring)

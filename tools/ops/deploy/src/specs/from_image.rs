@@ -93,7 +93,7 @@ pub fn reject_image_options(args: &Input) -> Result<()> {
         Some((flag, _)) => {
             bail!(
                 "{flag} applies only when running an image; {} is a spec file, so put the setting in that file",
-                &args.what
+                args.what
             )
         }
         None => Ok(()),

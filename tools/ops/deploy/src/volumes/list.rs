@@ -204,7 +204,7 @@ fn absent(volume: &NamedVolume, found: &[Volume]) -> Vec<Volume> {
     if let Some(replication) = &volume.replication {
         let member = |own: &ReplicaMember| {
             let progress = own.synced_percent.map(|percent| format!(", {percent} %"));
-            let error = Some(format!(": {}", own.error)).filter(|_| !own.error.is_empty());
+            let error = (!own.error.is_empty()).then(|| format!(": {}", own.error));
             let away = (own.away_until_ms > 0).then(|| {
                 let until = sched::spec::schedule::minute(own.away_until_ms);
                 format!(", planned absence until {}", sched::spec::schedule::text(until))

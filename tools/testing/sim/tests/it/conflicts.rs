@@ -209,7 +209,7 @@ impl World<'_> {
         let (address, since_ms) = known.map_or(new, |(app, _)| (app.address.clone(), app.since_ms));
         let stopped = self.rng.random_ratio(1, 8);
         let submission = Submission { address, since_ms, stopped, ..Submission::default() };
-        let app = Some((submission, spec)).filter(|_| self.rng.random_ratio(7, 8));
+        let app = self.rng.random_ratio(7, 8).then_some((submission, spec));
         let version = Version { rev: self.now_us, app };
         self.nodes[node].merge(&key, &version, self.now_us);
         self.newest.insert(key, version);

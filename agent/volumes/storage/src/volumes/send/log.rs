@@ -38,7 +38,7 @@ impl Log {
     }
 
     pub(super) fn push(&mut self, value: &impl Serialize) -> io::Result<Position> {
-        let bytes = postcard::to_allocvec(value).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(value).map_err(io::Error::other)?;
         let narrow = |number| u32::try_from(number).map_err(|_| io::ErrorKind::FileTooLarge);
         let position = narrow((self.file_bytes + self.tail.len()) / UNIT_BYTES + 1)?;
         self.tail.extend(narrow(bytes.len())?.to_le_bytes());

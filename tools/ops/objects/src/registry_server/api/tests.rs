@@ -1,6 +1,6 @@
 //! Tests the protocol on loopback. There is no flock, so each tag is applied at once.
 
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::net::TcpStream;
 
 use hyper::service::service_fn;

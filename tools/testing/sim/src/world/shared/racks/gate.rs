@@ -77,7 +77,7 @@ impl World {
     pub(super) fn note_shutdown(&mut self, node: usize) {
         let own = &mut self.shared.racks.gate.machines[node];
         let shutdown = (self.machines[node].disk.generation, self.now);
-        own.shutdown = Some(shutdown).filter(|_| self.now > own.forced_until_us);
+        own.shutdown = (self.now > own.forced_until_us).then_some(shutdown);
     }
 
     /// From when on a failure excuses a stop on this node; `None` if its stops are not voluntary.
