@@ -110,7 +110,7 @@ fn rustc(args: &[&str]) -> Result<String> {
     Ok(run::output(Command::new("rustc").args(args).current_dir(run::root()))?.trim().to_owned())
 }
 
-/// The component `rust-src`: the toolchain's, or conda-forge's.
+/// The component `rust-src`: the toolchain's, or conda-forge's. `None` if neither has it.
 fn library_source(version: &str, sysroot: &Path) -> Result<Option<PathBuf>> {
     const LIBRARY: &str = "lib/rustlib/src/rust/library";
     let own = Path::new(&rustc(&["--print", "sysroot"])?).join(LIBRARY);
@@ -124,7 +124,10 @@ fn library_source(version: &str, sysroot: &Path) -> Result<Option<PathBuf>> {
         }
         let mut install = Command::new("micromamba");
         install.args(["create", "--yes", "--quiet", "--no-deps", "-c", "conda-forge", "-p"]);
-        run::check(install.arg(&prefix).arg(format!("rust-src={version}")))?;
+        // conda-forge gets a release of Rust later than rustup does.
+        if run::check(install.arg(&prefix).arg(format!("rust-src={version}"))).is_err() {
+            return Ok(None);
+        }
     }
     Ok(Some(prefix.join(LIBRARY)))
 }
@@ -145,9 +148,15 @@ fn build_library(source: &Path, triple: &str, lib: &Path) -> Result<()> {
     build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     // Keeps its dependencies, such as libc, apart from ours of the same version.
     build.env("__CARGO_DEFAULT_LIB_METADATA", "std").env("RUSTC_BOOTSTRAP", "1");
-    run::check(build.env_remove("CARGO_TARGET_DIR").env_remove("RUSTC_WORKSPACE_WRAPPER"))?;
+    build.env_remove("CARGO_TARGET_DIR").env_remove("RUSTC_WORKSPACE_WRAPPER");
+    let (files, staged) = (run::artifacts(&mut build)?, copy.join("staged"));
+    fs::create_dir_all(&staged)?;
+    // The others are build scripts, for this machine.
+    for file in files.iter().filter(|it| it.starts_with(copy.join("target").join(triple))) {
+        fs::rename(file, staged.join(file.file_name().unwrap_or_default()))?;
+    }
     fs::create_dir_all(lib.parent().unwrap_or(lib))?;
-    fs::rename(copy.join("target").join(triple).join("release/deps"), lib)?;
+    fs::rename(staged, lib)?;
     Ok(fs::remove_dir_all(copy)?)
 }
 
