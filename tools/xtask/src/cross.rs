@@ -1,6 +1,5 @@
 //! The platforms that a release has binaries for, and the tools that build for another machine.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -51,7 +50,8 @@ impl Platform {
         if self == Self::HOST {
             return Ok(run::cargo(&[subcommand]));
         }
-        let mut flags = Vec::from_iter(self.sysroot()?.map(|it| format!("--sysroot={it}")));
+        self.install_library()?;
+        let mut flags = Vec::<String>::new();
         let mut cargo = if self == Self::DarwinArm64 {
             zig(subcommand)?
         } else {
@@ -80,25 +80,14 @@ impl Platform {
         Ok(gcc)
     }
 
-    /// `None` if the toolchain has the standard library for this platform. If it lacks it, the
-    /// library is built once from source, or else added by rustup.
-    fn sysroot(self) -> Result<Option<String>> {
+    /// Adds the standard library for this platform, unless the toolchain has it.
+    fn install_library(self) -> Result<()> {
         let triple = self.triple();
         if Path::new(&rustc(&["--print", "target-libdir", "--target", triple])?).exists() {
-            return Ok(None);
+            return Ok(());
         }
-        let version = rustc(&["--version"])?;
-        let version = version.split(' ').nth(1).context("rustc printed no version")?;
-        let sysroot = tools_dir().join(format!("rust-{version}"));
-        let lib = sysroot.join("lib/rustlib").join(triple).join("lib");
-        if !lib.exists() {
-            let Some(source) = library_source(version, &sysroot)? else {
-                return run::check(Command::new("rustup").args(["target", "add", triple]))
-                    .map(|()| None);
-            };
-            build_library(&source, triple, &lib)?;
-        }
-        Ok(Some(sysroot.display().to_string()))
+        run::check(Command::new("rustup").args(["target", "add", triple]))
+            .with_context(|| format!("install Rust's standard library for {triple}"))
     }
 }
 
@@ -108,56 +97,6 @@ fn tools_dir() -> PathBuf {
 
 fn rustc(args: &[&str]) -> Result<String> {
     Ok(run::output(Command::new("rustc").args(args).current_dir(run::root()))?.trim().to_owned())
-}
-
-/// The component `rust-src`: the toolchain's, or conda-forge's. `None` if neither has it.
-fn library_source(version: &str, sysroot: &Path) -> Result<Option<PathBuf>> {
-    const LIBRARY: &str = "lib/rustlib/src/rust/library";
-    let own = Path::new(&rustc(&["--print", "sysroot"])?).join(LIBRARY);
-    if own.exists() {
-        return Ok(Some(own));
-    }
-    let prefix = sysroot.join("source");
-    if !prefix.join(LIBRARY).exists() {
-        if !run::is_there("micromamba") {
-            return Ok(None);
-        }
-        let mut install = Command::new("micromamba");
-        install.args(["create", "--yes", "--quiet", "--no-deps", "-c", "conda-forge", "-p"]);
-        // conda-forge gets a release of Rust later than rustup does.
-        if run::check(install.arg(&prefix).arg(format!("rust-src={version}"))).is_err() {
-            return Ok(None);
-        }
-    }
-    Ok(Some(prefix.join(LIBRARY)))
-}
-
-/// Builds the standard library as rustc's own build does, and moves it to `lib`.
-fn build_library(source: &Path, triple: &str, lib: &Path) -> Result<()> {
-    println!("building the standard library for {triple}");
-    let copy = tools_dir().join("library");
-    run::check(Command::new("cp").arg("-rT").arg(source).arg(&copy))?;
-    // A shared library would need the platform's linker, and nothing uses it.
-    let manifest = copy.join("std/Cargo.toml");
-    fs::write(&manifest, fs::read_to_string(&manifest)?.replace("\"dylib\", ", ""))?;
-    let mut build = run::cargo(&["build", "--quiet", "--release", "--locked", "--target", triple]);
-    build.args(["--package", "sysroot", "--features", "backtrace"]).current_dir(&copy);
-    // Panic messages would name this clone's directory.
-    let remap = format!("--remap-path-prefix={}=library", copy.display());
-    let flags = ["-Zforce-unstable-if-unmarked", "-Cembed-bitcode=yes", &remap];
-    build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
-    // Keeps its dependencies, such as libc, apart from ours of the same version.
-    build.env("__CARGO_DEFAULT_LIB_METADATA", "std").env("RUSTC_BOOTSTRAP", "1");
-    build.env_remove("CARGO_TARGET_DIR").env_remove("RUSTC_WORKSPACE_WRAPPER");
-    let (files, staged) = (run::artifacts(&mut build)?, copy.join("staged"));
-    fs::create_dir_all(&staged)?;
-    // The others are build scripts, for this machine.
-    for file in files.iter().filter(|it| it.starts_with(copy.join("target").join(triple))) {
-        fs::rename(file, staged.join(file.file_name().unwrap_or_default()))?;
-    }
-    fs::create_dir_all(lib.parent().unwrap_or(lib))?;
-    fs::rename(staged, lib)?;
-    Ok(fs::remove_dir_all(copy)?)
 }
 
 fn zig(subcommand: &str) -> Result<Command> {

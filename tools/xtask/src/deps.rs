@@ -17,6 +17,7 @@ const LICENCES: &[&str] = &[
     "Apache-2.0",
     "Apache-2.0 WITH LLVM-exception",
     "ISC",
+    "BSD-2-Clause",
     "BSD-3-Clause",
     "0BSD",
     "Zlib",
@@ -212,8 +213,12 @@ fn closure<'a>(metadata: &'a Metadata, mut todo: Vec<&'a str>) -> BTreeSet<Strin
 
 /// Whether an SPDX expression can be satisfied with `LICENCES`. Old crates write `/` for `OR`.
 fn allowed(licence: &str) -> Result<bool> {
-    let expression = licence.replace('/', " OR ");
-    let parsed = spdx::Expression::parse(&expression)
+    let mode = spdx::ParseMode {
+        allow_slash_as_or_operator: true,
+        allow_deprecated: true,
+        ..spdx::ParseMode::STRICT
+    };
+    let parsed = spdx::Expression::parse_mode(licence, mode)
         .map_err(|error| anyhow::anyhow!("the licence {licence:?} is not understood: {error}"))?;
     Ok(parsed.evaluate(|wanted| LICENCES.contains(&wanted.to_string().as_str())))
 }

@@ -66,8 +66,6 @@ impl Binaries {
 #[derive(Deserialize)]
 struct Message {
     executable: Option<PathBuf>,
-    #[serde(default)]
-    filenames: Vec<PathBuf>,
     message: Option<Diagnostic>,
     manifest_path: Option<PathBuf>,
     #[serde(default)]
@@ -320,12 +318,6 @@ pub(crate) fn built(build: &mut Command) -> Result<Binaries> {
 pub(crate) fn executables(build: &mut Command) -> Result<Vec<PathBuf>> {
     check(build)?;
     Ok(messages(build)?.into_iter().filter_map(|message| message.executable).collect())
-}
-
-/// Runs a build and returns the paths of all that it has compiled.
-pub(crate) fn artifacts(build: &mut Command) -> Result<Vec<PathBuf>> {
-    check(build)?;
-    Ok(messages(build)?.into_iter().flat_map(|message| message.filenames).collect())
 }
 
 fn messages(build: &mut Command) -> Result<Vec<Message>> {

@@ -159,7 +159,7 @@ pub(super) fn provide(stages: &[&str], tier: Tier) -> Result<()> {
         (any(&["site"]), "mdBook from conda-forge"),
         (any(&["dashboard", "serve"]), "Playwright and axe from npm"),
         (needs_python, "Schemathesis and a generator of clients from PyPI"),
-        (any(&["cross"]), "Zig from PyPI and Rust's library; apt-get installs gcc for arm64"),
+        (any(&["cross"]), "Zig from PyPI; rustup adds two targets, and apt-get gcc for arm64"),
     ];
     for (_, what) in downloads.iter().filter(|(is_needed, _)| *is_needed) {
         println!("fetching into target, unless it is there: {what}");
