@@ -24,6 +24,30 @@ use std::process::ExitCode;
 use agent::features::{BootServer, Gateway, Ingress, Storage, has};
 use client::printable::printable;
 
+/// Keeps glibc's resolver out of the program. A static one cannot load its plug-ins, so names go
+/// to `quelea_http::dns`. Only chitchat refers to it, and is given no names.
+#[allow(unsafe_code)]
+mod no_libc_resolver {
+    use std::ffi::{c_char, c_int};
+
+    use nix::libc::{EAI_FAIL, addrinfo};
+
+    // SAFETY: it has libc's signature, and touches none of the pointers.
+    #[unsafe(no_mangle)]
+    extern "C" fn getaddrinfo(
+        _: *const c_char,
+        _: *const c_char,
+        _: *const addrinfo,
+        _: *mut *mut addrinfo,
+    ) -> c_int {
+        EAI_FAIL
+    }
+
+    // SAFETY: it has libc's signature, and no list is ever returned.
+    #[unsafe(no_mangle)]
+    extern "C" fn freeaddrinfo(_: *mut addrinfo) {}
+}
+
 const USAGE: &str = "\
 usage: quelead agent [--config FILE] [--maintenance] [--reason TEXT]
                                         run this node's agent (default FILE: /etc/quelea/node.toml);

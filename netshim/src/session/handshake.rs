@@ -6,7 +6,7 @@ use rand::Rng;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::{digest, hmac};
 use snow::params::{CipherChoice, DHChoice, HashChoice};
-use snow::resolvers::{CryptoResolver, DefaultResolver};
+use snow::resolvers::{CryptoResolver, DefaultResolver, RingResolver};
 use snow::types::{Cipher as SnowCipher, Dh, Hash, Random};
 use snow::{Builder, HandshakeState};
 
@@ -341,7 +341,7 @@ fn builder<'a, R: Rng + ?Sized>(local: &Local<'a>, rng: &mut R) -> Option<Builde
         .ok()
 }
 
-/// snow's portable primitives with our randomness, so that a seed replays a handshake.
+/// snow's primitives with our randomness, so that a seed replays a handshake.
 struct Resolver {
     seed: [u8; 32],
 }
@@ -356,11 +356,11 @@ impl CryptoResolver for Resolver {
     }
 
     fn resolve_hash(&self, choice: &HashChoice) -> Option<Box<dyn Hash>> {
-        DefaultResolver.resolve_hash(choice)
+        RingResolver.resolve_hash(choice)
     }
 
     fn resolve_cipher(&self, choice: &CipherChoice) -> Option<Box<dyn SnowCipher>> {
-        DefaultResolver.resolve_cipher(choice)
+        RingResolver.resolve_cipher(choice)
     }
 }
 
