@@ -59,6 +59,8 @@ const MULTIPLY: u8 = 0x24;
 const AND: u8 = 0x54;
 const SHIFT_RIGHT: u8 = 0x74;
 const SET: u8 = 0xb4;
+const AND_REGISTER: u8 = 0x5f;
+const XOR_REGISTER: u8 = 0xaf;
 const COPY: u8 = 0xbf;
 const JUMP: u8 = 0x05;
 const JUMP_IF_EQUAL: u8 = 0x15;
@@ -68,9 +70,10 @@ const JUMP_IF_ABOVE_REGISTER: u8 = 0x2d;
 const EXIT: u8 = 0x95;
 
 /// Goes by the higher of a packet's ports. That is nearly always the client's, which also decides
-/// its shard of the connection table. Packets without ports go by their source, as do fragments and
+/// its shard of the connection table. If both are 32768 or more, as with gRPC's 50051, either may
+/// be the server's, so both count. Packets without ports go by their source, as do fragments and
 /// DNS queries, which one worker must see together.
-const TUN_PROGRAM: [Instruction; 30] = [
+const TUN_PROGRAM: [Instruction; 35] = [
     op(COPY, (6, 1), 0, 0),
     op(LOAD_BYTE, (0, 0), 0, 0),
     op(JUMP_IF_ANY_BIT, (0, 0), 9, 0x20),
@@ -81,7 +84,7 @@ const TUN_PROGRAM: [Instruction; 30] = [
     op(LOAD_WORD, (0, 0), 0, 12),
     op(COPY, (8, 0), 0, 0),
     op(LOAD_HALF, (0, 0), 0, 6),
-    op(JUMP_IF_ANY_BIT, (0, 0), 16, 0x3fff),
+    op(JUMP_IF_ANY_BIT, (0, 0), 21, 0x3fff),
     op(LOAD_BYTE, (0, 0), 0, 9),
     op(JUMP, (0, 0), 4, 0),
     // IPv6.
@@ -91,13 +94,18 @@ const TUN_PROGRAM: [Instruction; 30] = [
     op(LOAD_BYTE, (0, 0), 0, 6),
     // The ports.
     op(JUMP_IF_EQUAL, (0, 0), 1, libc::IPPROTO_TCP),
-    op(JUMP_UNLESS_EQUAL, (0, 0), 8, libc::IPPROTO_UDP),
+    op(JUMP_UNLESS_EQUAL, (0, 0), 13, libc::IPPROTO_UDP),
     op(LOAD_HALF_AT, (0, 7), 0, 2),
-    op(JUMP_IF_EQUAL, (0, 0), 6, 53),
+    op(JUMP_IF_EQUAL, (0, 0), 11, 53),
     op(COPY, (9, 0), 0, 0),
     op(LOAD_HALF_AT, (0, 7), 0, 0),
-    op(JUMP_IF_ABOVE_REGISTER, (0, 9), 1, 0),
+    op(COPY, (1, 0), 0, 0),
+    op(AND_REGISTER, (1, 9), 0, 0),
+    op(JUMP_IF_ANY_BIT, (1, 0), 3, 0x8000),
+    op(JUMP_IF_ABOVE_REGISTER, (0, 9), 3, 0),
     op(COPY, (0, 9), 0, 0),
+    op(JUMP, (0, 0), 1, 0),
+    op(XOR_REGISTER, (0, 9), 0, 0),
     op(SHIFT_RIGHT, (0, 0), 0, 1),
     op(EXIT, (0, 0), 0, 0),
     // Fibonacci hashing. The kernel takes either result modulo the number of queues.

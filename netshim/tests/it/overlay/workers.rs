@@ -36,13 +36,16 @@ fn ports(node: &Node) -> BTreeSet<u16> {
 
 /// Sends numbered datagrams on many flows, a window at a time, and checks that each flow's arrive
 /// in order.
-fn send_in_order(from: &Pod, (to, addr): (&Pod, IpAddr), flows: u16, until: impl Fn(u32) -> bool) {
-    let server = inside(&to.netns, move || {
-        udp(if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { addr })
-    });
+fn send_in_order(from: &Pod, to: (&Pod, IpAddr), flows: u16, until: impl Fn(u32) -> bool) {
+    send_to_port(from, (to.0, SocketAddr::new(to.1, 8_080)), flows, until);
+}
+
+fn send_to_port(from: &Pod, to: (&Pod, SocketAddr), flows: u16, until: impl Fn(u32) -> bool) {
+    let (target, addr) = (to.1, to.1.ip());
+    let server = inside(&to.0.netns, move || UdpSocket::bind(target).unwrap());
+    server.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     nix::sys::socket::setsockopt(&server, nix::sys::socket::sockopt::RcvBufForce, &(8 << 20))
         .unwrap();
-    let target = SocketAddr::new(addr, server.local_addr().unwrap().port());
     let source = both(from.addr)[usize::from(addr.is_ipv6())];
     let sockets = inside(&from.netns, move || Vec::from_iter((0..flows).map(|_| udp(source))));
     let (mut datagram, mut next) = ([0; 1_300], std::collections::BTreeMap::new());
@@ -95,7 +98,6 @@ fn flows_stay_in_order_while_workers_get_their_threads() {
     let link = inside(&a.netns, || support::ip_output("-d link show eth0"));
     assert!(link.contains("numqueues 8"), "{link}");
     let threads = |node: usize| net.nodes[node].overlay().stats().threads;
-    note_ports(&net.nodes[1]);
     let began = Instant::now();
     send_in_order(&a, (&b, b.addr.ip4.into()), 128, |_| {
         assert!(began.elapsed().as_secs() < 60, "no threads were started");
@@ -105,8 +107,27 @@ fn flows_stay_in_order_while_workers_get_their_threads() {
         send_in_order(&a, (&b, addr), 128, |round| round == 10);
         transfer(&b.netns, &a.netns, both(a.addr)[usize::from(addr.is_ipv6())], 5_000_000);
     }
-    // Each worker has seven, so all of them have carried some.
-    assert!(ports(&net.nodes[1]).len() > 49, "{:?}", ports(&net.nodes[1]));
+}
+
+#[test]
+fn all_workers_carry_flows_whatever_the_port_of_their_server() {
+    if skip("all_workers_carry_flows_whatever_the_port_of_their_server") {
+        return;
+    }
+    let (net, a, b) = connected([EIGHT; 2], |_| {});
+    note_ports(&net.nodes[1]);
+    // Below, among and above the ports that Linux gives to clients.
+    for port in [8_080, 50_051, 61_000] {
+        for addr in both(b.addr) {
+            nft(&net.nodes[1], "flush set ip t ports");
+            for _ in 0..4 {
+                send_to_port(&a, (&b, SocketAddr::new(addr, port)), 128, |round| round == 1);
+            }
+            // Each worker has seven, so all of them have carried some.
+            let used = ports(&net.nodes[1]);
+            assert!(used.len() > 50, "to {addr}, port {port}: {used:?}");
+        }
+    }
 }
 
 #[test]
