@@ -527,11 +527,12 @@ fn each_rule_of_the_filter_is_what_the_kernel_does() {
     // `vfork` would return twice on one stack; `sync` waits for the disks of the whole machine;
     // `seccomp` with zeroes is strict mode, which a filter rules out; 335 and 336, `uretprobe` and
     // `uprobe`, answer by themselves before a filter is asked, with a signal or an errno unless a
-    // probe's code calls.
+    // probe's code calls. `rt_sigreturn` outside a handler jumps to whatever is on the stack.
     #[cfg(target_arch = "x86_64")]
-    let left_out = [libc::SYS_sync, libc::SYS_vfork, libc::SYS_seccomp, 335, 336];
+    let left_out =
+        [libc::SYS_sync, libc::SYS_vfork, libc::SYS_seccomp, libc::SYS_rt_sigreturn, 335, 336];
     #[cfg(not(target_arch = "x86_64"))]
-    let left_out = [libc::SYS_sync, libc::SYS_seccomp];
+    let left_out = [libc::SYS_sync, libc::SYS_seccomp, libc::SYS_rt_sigreturn];
     let table = containers::seccomp::table::profile(false);
     let above = [table.len(), 500, 1000, 65_535];
     let numbers = |wanted: Verdict| {
