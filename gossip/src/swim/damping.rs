@@ -111,6 +111,11 @@ impl Swim {
         }
     }
 
+    /// Whether a member's signed probe decides if a failure counts.
+    pub(super) fn is_verifying_flap(&self, nid: Nid) -> bool {
+        self.flaps.get(&nid).is_some_and(|flaps| flaps.verifying.is_some())
+    }
+
     /// Takes the result of a signed probe.
     pub(super) fn verify_flap(&mut self, nid: Nid, has_failed: bool, ctx: &mut Ctx<'_>) {
         if let Some(flaps) = self.flaps.get_mut(&nid)

@@ -323,6 +323,7 @@ impl Swim {
 
     /// Sends the next signed ping, or gives up.
     pub(super) fn signed_probe_due(&mut self, nid: Nid, at_us: u64, ctx: &mut Ctx<'_>) {
+        let is_verifying = self.is_verifying_flap(nid);
         let Some(probes) = self.unicasts.probes.get_mut(&nid).filter(|a| a.due_us == at_us) else {
             return;
         };
@@ -337,11 +338,23 @@ impl Swim {
         }
         probes.left -= 1;
         let last = probes.left == 0;
-        let timeout_us = self.table.get(nid).map(|entry| entry.ack_timeout_us(&self.timing));
-        let wait_us = timeout_us.unwrap_or(self.timing.ack_min_us);
-        // The last ping gets a full timeout. The earlier ones are quick retransmissions.
-        let wait_us =
-            if last { self.health.scale(wait_us) } else { wait_us / u64::from(SIGNED_PINGS) };
+        let entry = self.table.get(nid);
+        let timeout_us = entry.map_or(self.timing.ack_min_us, |it| it.ack_timeout_us(&self.timing));
+        // A flapping link lengthens the timeout, by a different amount on each node. Pings that
+        // followed it would outlast the outage on some, and those would never keep the member out.
+        let burst_us = match entry.filter(|_| is_verifying) {
+            Some(entry) => {
+                timeout_us.min(self.timing.ack_min_us.max(2 * u64::from(entry.member.rtt_us)))
+            }
+            None => timeout_us,
+        };
+        // The last ping gets a full timeout, and the time that the others have saved. They are
+        // quick retransmissions.
+        let pings = u64::from(SIGNED_PINGS);
+        let wait_us = match last {
+            true => self.health.scale(timeout_us) + (timeout_us - burst_us) * (pings - 1) / pings,
+            false => burst_us / pings,
+        };
         let wait_us = wait_us + self.delay.excess_us(ctx.now_us);
         probes.due_us = ctx.now_us + wait_us;
         self.timers.set(probes.due_us, Timer::SignedProbe(nid));

@@ -95,6 +95,30 @@ fn a_flapping_member_stays_out_until_it_has_been_up_for_a_while() {
     assert!(world.nodes[0].events.iter().any(|(_, event)| matches!(event, Event::Member(_))));
 }
 
+/// A node that kept such a member in would wait for it to coordinate apps, while the others ignore
+/// it.
+#[test]
+fn all_nodes_keep_out_a_member_whose_outages_are_barely_long_enough() {
+    for seed in 24..36 {
+        let mut world = World::new(seed);
+        world.latency_us = (8 * MS, 11 * MS);
+        world.spawn(6);
+        world.run(10 * S);
+        let (down_us, mut outages) = (S + seed % 6 * 100 * MS, 0);
+        for _ in 0..30 {
+            world.cut = Box::new(|from, to| from == 5 || to == 5);
+            world.run(down_us);
+            world.cut = Box::new(|_, _| false);
+            world.run(2 * S);
+            let keeps_out = |at: &usize| world.nodes[*at].gossip.is_flapping(&name(5));
+            let all_agree = matches!((0..5).filter(keeps_out).count(), 0 | 5);
+            outages = if all_agree { 0 } else { outages + 1 };
+            assert!(outages <= 3, "seed {seed}: the nodes have disagreed for {outages} outages");
+        }
+        assert!(world.nodes[0].gossip.is_flapping(&name(5)) || down_us < 1_300 * MS, "seed {seed}");
+    }
+}
+
 #[test]
 fn healed_partition_converges_without_false_deaths() {
     let mut world = joined(5, 40);

@@ -98,7 +98,7 @@ const fn racks(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 66] = [
+pub const REGRESSIONS: [Regression; 67] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -189,6 +189,8 @@ pub const REGRESSIONS: [Regression; 66] = [
     lasting(1276),
     // Two nodes had missed the death of one behind NAT, and kept it as their coordinator.
     lasting(90142),
+    // One node probed a flapping one more slowly than the others, and kept it as its coordinator.
+    lasting(600157),
     // A death report about a node that was reached only through others was never withdrawn.
     Regression { seed: 11295403463, kinds: 25, scenario: Options::translated },
     // Two drains moved volumes of one app to the same node, where only one replica could start.
