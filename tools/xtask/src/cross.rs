@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use crate::run;
 
 /// Zig is the C compiler and the linker for macOS: it needs no SDK from Apple.
-const ZIG: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
+const ZIG: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.25.1"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Platform {
