@@ -79,6 +79,8 @@ impl HardwareCheck {
         }
         let mut sample = machine.sample();
         sample.read_links(SYS.as_ref(), &lldp(&machine.run));
+        let cards = machine.run.join(abi::network::CARDS_DIR).metadata();
+        sample.cards_set = cards.and_then(|it| it.modified()).ok();
         if self.turns.is_multiple_of(TURNS_PER_CHECK) {
             sample.read_parts(SYS.as_ref(), &self.state_device);
             sample.unusable = [self.lacking.clone(), initd::machine::unusable_devices()].concat();

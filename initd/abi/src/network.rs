@@ -21,6 +21,9 @@ pub const FAILED_FILE: &str = "network.failed";
 pub const ERROR_FILE: &str = "network.error";
 /// In `/run/quelea`: `PORT`, `SWITCH` and `SWITCH'S PORT`, separated by tabs, for each port.
 pub const LLDP_FILE: &str = "lldp";
+/// In `/run/quelea`: a file for each port with its card's former values. It is replaced whenever
+/// that card gets its settings.
+pub const CARDS_DIR: &str = "cards";
 /// Settings that are not confirmed after this time are reverted.
 pub const TRIAL_S: u64 = 60;
 

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
+use std::time::SystemTime;
 
 use client::types::Port;
 use compact::BTreeMap;
@@ -40,6 +41,8 @@ pub struct Sample {
     pub memory: Option<MemoryErrors>,
     pub temperatures: Vec<Temperature>,
     pub ports: Vec<Port>,
+    /// When network cards last got their settings.
+    pub cards_set: Option<SystemTime>,
     degraded_bonds: Vec<(String, String)>,
     /// Devices without a driver or firmware, each with the reason.
     pub unusable: Vec<(String, String)>,
@@ -86,6 +89,7 @@ impl Counter {
 #[derive(Debug, Default)]
 pub struct Monitor {
     link_losses: BTreeMap<String, Counter>,
+    cards_set: Option<SystemTime>,
     corrected: Counter,
     hot: Vec<String>,
     degraded_bonds: Vec<(String, String)>,
@@ -118,6 +122,10 @@ impl Monitor {
                 self.hot.push(chip.clone());
                 all.push(Condition::TemperatureHigh { sensor: chip.clone(), limit });
             }
+        }
+        // A driver resets the link for each change of rings, channels, speed or FEC.
+        if std::mem::replace(&mut self.cards_set, sample.cards_set) != sample.cards_set {
+            self.link_losses.clear();
         }
         for Port { name, link_losses, .. } in &sample.ports {
             let counter = self.link_losses.entry(name.clone()).or_default();
@@ -195,6 +203,20 @@ mod tests {
             (20, "class/net/eth0/carrier_down_count=14", "eth0"),
             (620, "", ""),
         ]);
+    }
+
+    #[test]
+    fn link_losses_from_new_card_settings_are_no_flap() {
+        let mut monitor = Monitor::default();
+        let mut flaps = |now_s, link_losses, set_s| {
+            let ports = vec![Port { name: "eth0".into(), link_losses, ..Port::default() }];
+            let cards_set = Some(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(set_s));
+            !monitor.judge(now_s, &Sample { ports, cards_set, ..Sample::default() }).is_empty()
+        };
+        assert!(!flaps(0, 0, 0));
+        assert!(!flaps(10, 4, 8), "a trial");
+        assert!(!flaps(70, 8, 68), "its reversal");
+        assert!(flaps(80, 13, 68), "a bad cable");
     }
 
     #[test]

@@ -116,7 +116,8 @@ Condition, ConditionReason, Impact;
     /// A machine that boots Quelea has no watchdog, and `quelea.watchdog` is not `off`.
     WatchdogMissing: Limitation {}
         = "the machine has no watchdog, and stays down if it hangs; enable one in its firmware";
-    /// A port has lost its link five times in ten minutes. Clears when that has stopped.
+    /// A port has lost its link five times in ten minutes, and since the last change of card
+    /// settings. Clears when that has stopped.
     LinkFlapping: Failure { port: String }
         = "the port {port} keeps losing its link; check its cable and transceiver";
     /// A port of a bond is down, or is not in the bond's LACP group. Clears when it is back.

@@ -1,6 +1,6 @@
 //! Gives network cards their settings, and puts back those that are no longer wanted.
 
-use abi::network::CardSetting;
+use abi::network::{CARDS_DIR, CardSetting};
 
 use super::super::console::log;
 use super::ethtool::{self, Field, Refusal};
@@ -47,7 +47,7 @@ fn apply_to(port: &str, settings: &[CardSetting]) -> Result<(), CardError> {
         }
     }
     // They are in a file, because this process may be restarted.
-    let path = settings::run(&format!("cards/{port}"));
+    let path = settings::run(CARDS_DIR).join(port);
     let mut originals = parse(&std::fs::read_to_string(&path).unwrap_or_default());
     for (field, _) in &wanted {
         if !originals.iter().any(|it| it.is_at(field)) {
