@@ -49,7 +49,7 @@ impl World {
         self.named.values().all(|digest| self.holders(digest, lost) > 0)
     }
 
-    /// An operator brings an image to a node under a name, or a disk has no room left.
+    /// A disk has no room left. Often that is because an operator has just brought it an image.
     pub(crate) fn disk_full(&mut self, node: usize) {
         let (now, wall) = (self.local_us(node), self.wall_ms(node));
         let new = self.named.len() < 2 || self.rng.random_bool(0.3);
@@ -72,10 +72,9 @@ impl World {
             n.image_present(now, wall, &digest, &mut effects);
             n.hand_in(now, wall, keys::sign(named), &mut effects);
             self.named.insert(name, digest);
-        } else {
-            self.marks.hit("fault disk full");
-            n.make_room(now, wall, &mut effects);
         }
+        self.marks.hit("fault disk full");
+        n.make_room(now, wall, &mut effects);
         self.apply(node, effects);
     }
 
