@@ -173,7 +173,10 @@ impl World {
         let project = &mut self.releases.projects[project];
         let prefix = format!("c/{}/", project.old.namespace);
         let open = |it: Record| Some((commit::open(&it, &|key| gossip.record(key))?, it));
-        let scripts = Vec::from_iter(gossip.range(&prefix).filter_map(open));
+        // Before any disk has a commit, a power cut takes it. That is the same as a thief who
+        // withholds it, and can leave a mixture (ADR 044).
+        let is_durable = |it: &Record| self.machines.iter().any(|m| m.disk.has_release(&it.key));
+        let scripts = Vec::from_iter(gossip.range(&prefix).filter(is_durable).filter_map(open));
         let writes = scripts.iter().flat_map(|(script, it)| script.writes().zip(repeat(&it.key)));
         let writes = Vec::from_iter(writes);
         let chosen = writes.get(self.rng.random_range(0..writes.len().max(1)));
