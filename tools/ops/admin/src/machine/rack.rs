@@ -4,12 +4,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use client::types::RackFile;
+use client::types::{Node, RackFile};
 use client::{ErrorCode, full, routes};
 use hyper::Method;
 use netboot::serve::Rack;
 use setup::order::RackOrder;
 
+use crate::node::select;
 use ops_context::context::Context;
 use ops_context::input;
 use ops_deploy::list;
@@ -19,6 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A trial, and the node's return after it.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(3 * abi::network::TRIAL_S);
+/// A change of a card's settings resets its link, and so does its reversal. Nodes then count as
+/// dead for a few seconds, or for ten more if they have flapped.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Reads and checks a file.
 pub fn read(path: &Path) -> Result<Rack> {
@@ -45,7 +49,7 @@ pub async fn show(context: &Context, name: Option<&str>) -> Result<String> {
 pub async fn apply(context: &Context, rack: &Rack) -> Result<Vec<String>> {
     let key = context.has_bundle().then(|| context.operator()).transpose()?;
     let mut done = Vec::new();
-    for node in list::nodes(context).await?.nodes.iter().filter(|node| super::is_machine(node)) {
+    for node in &machines(context).await? {
         let name = &node.name;
         if node.state != "alive" {
             context.note(format!("{name} is {}: repeat the command when it is back", node.state));
@@ -79,6 +83,26 @@ pub async fn apply(context: &Context, rack: &Rack) -> Result<Vec<String>> {
         bail!("no node has taken the file: it is only for machines that boot Quelea");
     }
     Ok(done)
+}
+
+/// The machines that Quelea boots. Silent ones get some time to return, because an earlier run of
+/// the command may just have reset their links, or that of the connected node.
+async fn machines(context: &Context) -> Result<Vec<Node>> {
+    let (start, mut is_first) = (Instant::now(), true);
+    loop {
+        let mut nodes = list::nodes(context).await?.nodes;
+        nodes.retain(super::is_machine);
+        let silent = nodes.iter().filter(|node| ["suspect", "dead"].contains(&node.state.as_str()));
+        let silent = Vec::from_iter(silent);
+        if silent.is_empty() || start.elapsed() >= RETURN_TIMEOUT {
+            return Ok(nodes);
+        }
+        if std::mem::take(&mut is_first) {
+            let (seconds, names) = (RETURN_TIMEOUT.as_secs(), select::names(silent));
+            context.note(format!("waiting up to {seconds} s for {names} to answer"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Waits for the end of a node's trial of its network, and fails if it has reverted.
