@@ -95,8 +95,7 @@ fn a_flapping_member_stays_out_until_it_has_been_up_for_a_while() {
     assert!(world.nodes[0].events.iter().any(|(_, event)| matches!(event, Event::Member(_))));
 }
 
-/// A node that kept such a member in would wait for it to coordinate apps, while the others ignore
-/// it.
+/// Otherwise some nodes keep that member as their coordinator, while the others ignore it.
 #[test]
 fn all_nodes_keep_out_a_member_whose_outages_are_barely_long_enough() {
     for seed in 24..36 {
