@@ -207,6 +207,9 @@ fn the_cpu_for_logs_counts_against_the_limit_and_in_the_pods_usage() {
     shim.wait(LONG, |e| matches!(e, Event::Started { .. })).expect("start");
     let shim_us = || usage(&node.shim("pod-1")).cpu_us.expect("the shim's time");
     let pod_us = || pod_cpu_us(&node.pod("pod-1")).expect("the pod's time");
+    // A pause follows its work, so the sample must begin, as it ends, just after some work.
+    let idle_us = shim_us();
+    eventually("the first work on the log", || shim_us() > idle_us + 100_000);
     let (begun, pod_before, shim_before) = (std::time::Instant::now(), pod_us(), shim_us());
     eventually("work on the log", || shim_us() > shim_before + 300_000);
     let parts_us = shim_us() + usage_of(&bed, "main").cpu_us.expect("the container's time");
