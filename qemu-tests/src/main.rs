@@ -101,7 +101,7 @@ fn chosen(args: &Args) -> Result<Vec<&'static Scenario>> {
     let wanted = |s: &&Scenario| {
         let is_default = match s.kind {
             Kind::Smoke => true,
-            Kind::Full | Kind::Light => !args.smoke,
+            Kind::Full => !args.smoke,
             Kind::Endurance | Kind::Benchmark => !args.smoke && args.list,
         };
         let named = args.names.iter().any(|name| s.name.starts_with(name.as_str()));
@@ -130,7 +130,6 @@ fn run() -> Result<bool> {
             let mark = match s.kind {
                 Kind::Smoke => " [smoke]",
                 Kind::Full => "",
-                Kind::Light => " [light]",
                 Kind::Endurance => " [endurance]",
                 Kind::Benchmark => " [benchmark]",
             };

@@ -10,10 +10,6 @@ const fn full(name: &'static str, run: Run, about: &'static str) -> Scenario {
     Scenario { name, about, kind: Kind::Full, run }
 }
 
-const fn light(name: &'static str, run: Run, about: &'static str) -> Scenario {
-    Scenario { name, about, kind: Kind::Light, run }
-}
-
 const fn endurance(name: &'static str, run: Run, about: &'static str) -> Scenario {
     Scenario { name, about, kind: Kind::Endurance, run }
 }
@@ -28,7 +24,7 @@ const fn benchmark(name: &'static str, run: Run, about: &'static str) -> Scenari
 
 /// All of them, in the order they run.
 pub const ALL: &[Scenario] = &[
-    light(
+    full(
         "boot_first_line_budget",
         boot::first_line_budget,
         "from QEMU's start to PID 1's first line; the images racks get, too",
@@ -38,58 +34,58 @@ pub const ALL: &[Scenario] = &[
         boot::network_up,
         "modules, DHCP with host name and labels, cgroup v2, memory of PID 1, orderly power off",
     ),
-    light(
+    full(
         "boot_given_address",
         boot::given_address,
         "an address on the command line, and unknown arguments warned about and ignored",
     ),
-    light(
+    full(
         "boot_dhcp_trouble",
         boot::dhcp_trouble,
         "a silent server, then a refusing one, then an honest one: the boot goes on and the address comes late",
     ),
-    light(
+    full(
         "boot_two_dhcp_servers",
         network::two_dhcp_servers,
         "two servers answer, the wrong one first: the lower one's address, its labels, seeds and the firmware's",
     ),
-    light(
+    full(
         "boot_late_link",
         network::late_link,
         "no carrier at boot: it goes on, and the address comes with the cable",
     ),
-    light(
+    full(
         "boot_network_mends",
         network::mends,
         "the network comes up after the boot timed out: the fault clears from console, agent and file",
     ),
-    light(
+    full(
         "boot_several_nics",
         network::several_nics,
         "two devices: one primary with the default route, the other with an address; one named by its MAC",
     ),
-    light(
+    full(
         "boot_lease_lost",
         network::lease_lost,
         "a server falls silent: the address stays until the lease ends, goes, and comes back with the server",
     ),
-    light(
+    full(
         "boot_sntp",
         network::sntp,
         "a clock an hour off is stepped before the node runs; lying servers are not believed",
     ),
-    light(
+    full(
         "boot_ra_only",
         network::ra_only,
         "a network of router advertisements without DHCP: the node has an IPv6 address",
     ),
-    light(
+    full(
         "boot_module_missing",
         network::module_missing,
         "a network device without a driver in the image is named; so is the lack of any other",
     ),
-    light("boot_hotplug", network::hotplug, "a controller plugged in later gets its driver"),
-    light(
+    full("boot_hotplug", network::hotplug, "a controller plugged in later gets its driver"),
+    full(
         "boot_wrong_clock",
         boot::wrong_clock,
         "a clock in 1999 is set to the day the kernel was built",
@@ -106,12 +102,12 @@ pub const ALL: &[Scenario] = &[
         flock::asymmetric_link_no_flap,
         "two machines hear each other through the third only: nobody is declared dead",
     ),
-    light(
+    full(
         "orderly_shutdown",
         flock::orderly_shutdown,
         "/sbin/poweroff: the agent ends first, then the machine",
     ),
-    light(
+    full(
         "runs_app_with_real_limits",
         limits::runs_app_with_real_limits,
         "an app runs; memory, CPU and process limits of cgroup v2 hold inside it",
@@ -151,17 +147,17 @@ pub const ALL: &[Scenario] = &[
         edge::bgp,
         "BIRD runs in a pod of a machine that boots Quelea; its router gets the route, and drops it after a power cut",
     ),
-    light(
+    full(
         "pod_on_the_local_network",
         edge::lan,
         "a pod has a macvlan link, then an ipvlan link: the modules load, and another machine reaches it",
     ),
-    light(
+    full(
         "small_guest_runs_three_pods",
         small::guest_runs_three_pods,
         "the qemu and the rack image, without firmware, boot by PXE in 128 MiB and run three pods",
     ),
-    light(
+    full(
         "minimal_node",
         small::minimal_node,
         "a build without features boots by PXE in 112 MiB (or --only MIB), joins an ordinary node and runs three pods",
@@ -171,7 +167,7 @@ pub const ALL: &[Scenario] = &[
         kernels::older_kernel_runs_apps,
         "Debian 12's own kernel, a 6.1: images are unpacked, the demo's apps run, replicas find each other, also after a power cut",
     ),
-    light(
+    full(
         "escape_suite_real_cgroups",
         suites::escape_suite_real_cgroups,
         "the tests of ways out of a container and of leaks, inside a guest with all of cgroup v2",
@@ -181,7 +177,7 @@ pub const ALL: &[Scenario] = &[
         state::first_boot_grow_persist,
         "blank virtio, NVMe and SATA disks are formatted when told to; a power cut loses nothing; grown disks are used",
     ),
-    light(
+    full(
         "state_disk_comes_late",
         state::comes_late,
         "a labelled disk that a controller finds after the boot: the boot waits for it; without one it continues",
@@ -242,7 +238,7 @@ pub const ALL: &[Scenario] = &[
         network_volumes::iscsi::on_lio,
         "the same on Linux's own target, with iscsid on the nodes",
     ),
-    light(
+    full(
         "iscsi_node_reconnects",
         network_volumes::iscsi::one_node::run,
         "a pod writes on through resets, a busy target and restarts of iscsid; a lone node gets its LUN back after a power cut, and from release 0.4",
@@ -257,7 +253,7 @@ pub const ALL: &[Scenario] = &[
         network_volumes::pools::moves,
         "a data disk is pulled under load, put back and put into another machine; no write is lost, and other volumes keep running",
     ),
-    light(
+    full(
         "pool_mirror_outlives_disks",
         network_volumes::pools::mirror,
         "a mirrored pool loses and replaces disks, and never serves from an outdated one",
@@ -283,7 +279,7 @@ pub const ALL: &[Scenario] = &[
         network_volumes::backup::database::run,
         "PostgreSQL under load on a replicated volume is backed up without a dump; restored, it has every earlier commit and passes pg_amcheck",
     ),
-    light(
+    full(
         "backup_of_nfs_in_a_drill",
         network_volumes::backup::drill::run,
         "a second flock recovers with --drill, and changes nothing on the NFS server or in the repository",
@@ -298,17 +294,17 @@ pub const ALL: &[Scenario] = &[
         network_volumes::backup::clock::run,
         "a clock ten years ahead, ten behind, and corrected: alert, data, cron, backups, HTTPS",
     ),
-    light(
+    full(
         "node_without_a_shell",
         no_shell::run,
         "a netbooted node gets a device and a proxy by command, keeps them, and runs tcpdump",
     ),
-    light(
+    full(
         "install_is_kept_up",
         installed::disks::upkeep,
         "an installed mirror: scrub, trim, and lost boot entries",
     ),
-    light(
+    full(
         "install_waits_for_its_disk",
         installed::disks::late,
         "an installed machine does not start without its disk",
@@ -378,47 +374,47 @@ pub const ALL: &[Scenario] = &[
         replicated_volumes::database::speed,
         "pgbench on a replicated volume, beside a plain one",
     ),
-    light(
+    full(
         "power_button_orderly_shutdown",
         power::power_button_orderly_shutdown,
         "pods end by SIGTERM, the node leaves, the disk is unmounted clean, the machine is off",
     ),
-    light(
+    full(
         "watchdog_resets_hung_agent",
         power::watchdog_resets_hung_agent,
         "a hung agent is replaced by PID 1; a PID 1 that stands still is reset by the hardware",
     ),
-    light(
+    full(
         "agent_crash_loop_maintenance",
         power::agent_crash_loop_maintenance,
         "an agent in a crash loop: Maintenance, seen from another node, with the reason",
     ),
-    light(
+    full(
         "kexec_upgrade_rolls_back",
         power::kexec_upgrade_rolls_back,
         "a new kernel and initramfs are kept when the node is healthy, and rolled back when it is not",
     ),
-    light(
+    full(
         "duplicate_smbios_uuid",
         power::duplicate_smbios_uuid,
         "two machines with one SMBIOS UUID are two nodes, and both say so",
     ),
-    light(
+    full(
         "pxe_bios_boots_with_labels",
         netboot::bios,
         "a blank BIOS machine boots by `quelea boot serve` of a running node, beside the site's DHCP, and joins with its labels",
     ),
-    light(
+    full(
         "pxe_bios_undionly",
         netboot::bios_undi,
         "the same by the served undionly.kpxe, on the PXE functions of the card's ROM",
     ),
-    light(
+    full(
         "pxe_uefi_boots_with_labels",
         netboot::uefi_pxe,
         "the same for UEFI's PXE: iPXE by TFTP, the rest by HTTP",
     ),
-    light(
+    full(
         "uefi_http_boot_uki",
         netboot::uefi_http,
         "the same for UEFI's HTTP boot: one image with the machine's own configuration inside",
@@ -428,7 +424,7 @@ pub const ALL: &[Scenario] = &[
         netboot::through_a_node,
         "the same through a node that has only its image: files, keys and the operator are elsewhere; addresses are the site's",
     ),
-    light(
+    full(
         "pxe_own_dhcp_serves_https",
         netboot::serves_https,
         "`boot serve --dhcp` alone: the node pulls by name from another subnet, serves Pebble's certificate, and keeps its address without the server",
@@ -443,7 +439,7 @@ pub const ALL: &[Scenario] = &[
         stranger::is_adopted,
         "machines without a configuration are found by a node and adopted by their fingerprint, once; a disk remembers it",
     ),
-    light(
+    full(
         "install_boots_from_disk",
         installed::basic::boots_from_disk,
         "a netbooted machine installs itself, starts without its server, and is upgraded; another disk is unchanged",
@@ -453,22 +449,22 @@ pub const ALL: &[Scenario] = &[
         installed::rack::run,
         "three machines with used disks serve HTTPS and a database, lose all power, boot a fourth, and are upgraded under load",
     ),
-    light(
+    full(
         "install_outlives_power_cuts",
         installed::faults::installation,
         "the power fails at five points of an installation, and the machine is installed all the same",
     ),
-    light(
+    full(
         "install_upgrade_outlives_faults",
         installed::faults::upgrade,
         "a kernel that panics, an agent that is never healthy, and ten power cuts: the old or the new slot boots",
     ),
-    light(
+    full(
         "install_mirror_outlives_disks",
         installed::disks::mirror,
         "either disk of a mirror fails while running, is missing at boot, and is replaced",
     ),
-    light(
+    full(
         "encrypted_machine",
         installed::encrypted::life_cycle,
         "its disks show no key and no data; it outlives power cuts, also in its installation, upgrades and a cleared TPM",
@@ -478,37 +474,37 @@ pub const ALL: &[Scenario] = &[
         installed::encrypted::rack,
         "two machines start unattended; an encrypted pool is repaired, and moves to the other",
     ),
-    light(
+    full(
         "encrypted_with_own_key",
         installed::encrypted::own_key,
         "the TPM releases the key only to a verified boot, and only before the agent starts; a prepared update of dbx needs no operator",
     ),
-    light(
+    full(
         "encrypted_key_is_sealed",
         installed::sealing::run,
         "no key is sealed to an empty or missing PCR; the spare key for a firmware update lasts for one boot or one day",
     ),
-    light(
+    full(
         "install_repairs_state",
         installed::disks::repair,
         "a damaged state file system is refused, and repaired on its own machine",
     ),
-    light(
+    full(
         "install_secure_boot",
         installed::secure_boot::factory_keys,
         "the rack image boots with Microsoft's keys, from the network and from disk",
     ),
-    light(
+    full(
         "install_own_key",
         installed::secure_boot::own_key,
         "a UKI signed with the operator's key boots from the network and from disk; a failed upgrade is rolled back, an unsigned one refused",
     ),
-    light(
+    full(
         "install_from_usb",
         installed::basic::from_usb,
         "a machine boots the USB image, is adopted, and is installed without a boot server",
     ),
-    light(
+    full(
         "install_from_rescue",
         installed::basic::from_rescue,
         "`quelea node install --ssh` writes a disk from another Linux, and the machine boots it",
@@ -533,17 +529,17 @@ pub const ALL: &[Scenario] = &[
         servers::bond::active_backup,
         "a bond without LACP: each leg is cut under load, and no request is lost",
     ),
-    light(
+    full(
         "server_rented_address",
         servers::addresses::rented,
         "nodes with a /32 and an on-link gateway, by DHCP and by rack.toml, join and serve",
     ),
-    light(
+    full(
         "server_ipv6_only",
         servers::addresses::ipv6_only,
         "nodes with static IPv6 addresses and no IPv4 join and serve",
     ),
-    light(
+    full(
         "server_behind_dhcp_relay",
         servers::addresses::relay,
         "a machine boots from a server in another subnet, joins and serves",
@@ -553,37 +549,37 @@ pub const ALL: &[Scenario] = &[
         servers::lldp::run,
         "six nodes on two lldpd switches get their racks, replicas spread over both, and doctor finds a wrong label",
     ),
-    light(
+    full(
         "image_module_out_of_tree",
         extended_image::module_out_of_tree,
         "a pod uses the device of an added module by its CDI spec, also after an upgrade; an image without them is refused",
     ),
-    light(
+    full(
         "image_backported_kernel",
         extended_image::backported_kernel,
         "Debian's newest backported kernel, from its split packages, boots, joins and runs a pod",
     ),
-    light(
+    full(
         "image_iso",
         extended_image::iso,
         "a machine boots the ISO from a USB CD drive, is adopted, runs a pod, and is installed",
     ),
-    light(
+    full(
         "image_used_server",
         extended_image::used_server,
         "a machine with a MegaRAID, UHCI and an IOMMU joins and runs a pod; `--module` mends its missing driver",
     ),
-    light(
+    full(
         "server_hardware",
         servers::hardware::run,
         "an NVMe warning, a missing driver, the firmware's console, module parameters, and the watchdogs of board and BMC",
     ),
-    light(
+    full(
         "server_cards",
         servers::cards::run,
         "ethtool reads back each card setting; a wrong FEC cuts the link and is reverted; sysfs values",
     ),
-    light(
+    full(
         "server_bmc",
         servers::bmc::run,
         "a fan and a memory fault of ipmi_sim raise alerts, which clear; a missing watchdog is reported",
@@ -598,7 +594,7 @@ pub const ALL: &[Scenario] = &[
         debian::backup,
         "5 GiB of files that keep changing on plain ext4 get a consistent backup, with a short pause",
     ),
-    light(
+    full(
         "debian_repository",
         debian::guides::repository,
         "a server without Rust installs and upgrades by apt, and refuses altered or forged packages",
@@ -614,7 +610,7 @@ pub const ALL: &[Scenario] = &[
         debian::lived_in,
         "a server with needrestart, AppArmor, ufw, iscsid, multipathd, resolved and Docker: their upgrades and restarts disturb no pod",
     ),
-    light(
+    full(
         "debian_cargo_install",
         debian::cargo_install,
         "`cargo install --git` of the last commit, then `quelea up` on a Debian 13 server, runs an app",
@@ -634,17 +630,17 @@ pub const ALL: &[Scenario] = &[
         arm64::mixed::flock,
         "one arm64 and two x86-64 machines: PXE, a build for both, traffic, a volume, an upgrade, failover",
     ),
-    light(
+    full(
         "arm64_escape_suite",
         arm64::escape_suite,
         "the escape suite and the seccomp tests on an arm64 kernel",
     ),
-    light(
+    full(
         "arm64_large_pages",
         arm64::installed::large_pages,
         "UEFI HTTP boot, installation and upgrade of the rack set with pages of 16 KiB",
     ),
-    light(
+    full(
         "arm64_secure_boot",
         arm64::installed::secure_boot,
         "the same by PXE through shim and GRUB, with Microsoft's keys",

@@ -56,10 +56,8 @@ pub struct Scenario {
 pub enum Kind {
     /// Part of the short set that every change runs, with unoptimised programs.
     Smoke,
-    /// Part of the full tier. It runs beside no other of its kind.
+    /// Part of the full tier.
     Full,
-    /// Part of the full tier. It keeps about one core busy, so it runs beside any other.
-    Light,
     /// It repeats faults or works on large data for a long time, and runs only by name.
     Endurance,
     /// It measures what other scenarios prove, and runs only by name.

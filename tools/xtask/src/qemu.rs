@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
 
+use crate::cross::Platform;
 use crate::packages::{self, Requirement, backups, debian};
-use crate::run;
+use crate::run::{self, BuildCache};
 use crate::test::Tier;
 
 mod arm64;
@@ -169,13 +169,16 @@ fn build(profile: &str) -> Command {
 
 /// Copies the programs of the tests' build without their symbols, which guests would have to load.
 fn unoptimised_programs() -> Result<PathBuf> {
-    let built = &run::build_tests()?.dir;
-    let dir = built.join("stripped");
-    std::fs::create_dir_all(&dir)?;
-    for name in ["quelead", "quelea", "hello", "quelea-guest"] {
-        run::check(Command::new("strip").arg("-o").arg(dir.join(name)).arg(built.join(name)))?;
-    }
-    Ok(dir)
+    static MADE: BuildCache = BuildCache::new();
+    MADE.once(|| {
+        let built = &run::build_tests()?.dir;
+        let dir = built.join("stripped");
+        std::fs::create_dir_all(&dir)?;
+        for name in ["quelead", "quelea", "hello", "quelea-guest"] {
+            run::check(Command::new("strip").arg("-o").arg(dir.join(name)).arg(built.join(name)))?;
+        }
+        Ok(dir)
+    })
 }
 
 /// Runs one scenario.
@@ -204,11 +207,16 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
 
 /// Unoptimised, the harness takes CPU time from the machines when it packs images or reads disks.
 fn optimised_harness() -> Result<PathBuf> {
-    static MADE: OnceLock<PathBuf> = OnceLock::new();
-    run::once(&MADE, || {
+    static MADE: BuildCache = BuildCache::new();
+    MADE.once(|| {
         let mut programs = run::executables(build("fast").args(["--bin", "qemu-tests"]))?;
         programs.pop().context("cargo built no qemu-tests")
     })
+}
+
+fn minimal_agent() -> Result<PathBuf> {
+    static MADE: BuildCache = BuildCache::new();
+    MADE.once(|| run::build_minimal(Platform::HOST, "release", &[]))
 }
 
 /// Builds the programs, and returns the command that runs the scenarios.
@@ -256,8 +264,7 @@ fn harness(options: &Options) -> Result<Command> {
     let cache = options.cache.clone().unwrap_or_else(|| run::root().join("target/kernels"));
     command.arg("--cache").arg(cache);
     if options.profile == "release" && options.selects("minimal") {
-        let host = crate::cross::Platform::HOST;
-        command.arg("--minimal").arg(run::build_minimal(host, "release", &[])?);
+        command.arg("--minimal").arg(minimal_agent()?);
     }
     Ok(command)
 }

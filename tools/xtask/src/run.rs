@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
@@ -201,27 +201,34 @@ pub(crate) fn build_for(platform: Platform, profile: &str) -> Result<Binaries> {
     Ok(built)
 }
 
-/// Makes a directory of programs once in a run.
-pub(crate) fn once(
-    made: &OnceLock<PathBuf>,
-    make: impl FnOnce() -> Result<PathBuf>,
-) -> Result<PathBuf> {
-    let dir = made.get().cloned().map_or_else(make, Ok)?;
-    Ok(made.get_or_init(|| dir).clone())
+/// The path of a build that is made once in a run.
+pub(crate) struct BuildCache(Mutex<Option<PathBuf>>);
+
+impl BuildCache {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(None))
+    }
+
+    /// A second thread waits for the first, so no file is replaced while a test reads it.
+    pub(crate) fn once(&self, make: impl FnOnce() -> Result<PathBuf>) -> Result<PathBuf> {
+        let mut made = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let path = made.clone().map_or_else(make, Ok)?;
+        Ok(made.insert(path).clone())
+    }
 }
 
 /// The release binaries, or those of the directory `$QUELEA_BUILT`.
 pub(crate) fn build_release() -> Result<Binaries> {
-    static MADE: OnceLock<PathBuf> = OnceLock::new();
+    static MADE: BuildCache = BuildCache::new();
     let given = std::env::var_os("QUELEA_BUILT").map(PathBuf::from);
-    Ok(Binaries { dir: once(&MADE, || given.map_or_else(|| Ok(build()?.dir), Ok))? })
+    Ok(Binaries { dir: MADE.once(|| given.map_or_else(|| Ok(build()?.dir), Ok))? })
 }
 
 /// The directory of [`build_release`], with the helper of QEMU's machines added. In one build with
 /// the others, it would enable further features of their dependencies.
 pub(crate) fn build_release_with_guest() -> Result<PathBuf> {
-    static MADE: OnceLock<PathBuf> = OnceLock::new();
-    once(&MADE, || {
+    static MADE: BuildCache = BuildCache::new();
+    MADE.once(|| {
         let dir = build_release()?.dir;
         let mut build = build_packages(Platform::HOST, "release", &["quelea-guest"])?;
         let guest = executables(build.arg("--quiet"))?.pop().context("cargo built no helper")?;

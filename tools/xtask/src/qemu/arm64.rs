@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::cross::Platform;
-use crate::run;
+use crate::run::{self, BuildCache};
 
 pub(super) const PACKAGES: &[(&str, &str)] = &[
     ("qemu-system-aarch64", "qemu-system-arm"),
@@ -16,8 +16,13 @@ pub(super) const PACKAGES: &[(&str, &str)] = &[
     ("buildah", "buildah"),
 ];
 
-/// Builds the programs, and returns the directory that has them all.
+/// Builds the programs, and returns the directory that has them all. A run has one profile.
 pub(super) fn programs(profile: &str) -> Result<PathBuf> {
+    static MADE: BuildCache = BuildCache::new();
+    MADE.once(|| build(profile))
+}
+
+fn build(profile: &str) -> Result<PathBuf> {
     run::install(PACKAGES)?;
     let dir = run::build_for(Platform::LinuxArm64, profile)?.dir;
     let builds: [(&str, &[&str]); 2] = [

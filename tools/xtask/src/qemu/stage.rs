@@ -1,24 +1,22 @@
-//! The stage `qemu`: which scenarios a tier has, and which of them run side by side.
+//! The stage `qemu`: which scenarios a tier has, and their run side by side.
 
-use std::collections::VecDeque;
 use std::process::Command;
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
 use std::thread;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use previous::Profile;
 
-use super::{Options, arm64, harness};
-use crate::cross::Platform;
+use super::{Options, arm64, harness, minimal_agent};
 use crate::run;
 use crate::test::{Run, Tier};
 
-/// Each light scenario takes up to 2 GiB of memory.
-const SIDE_BY_SIDE_MAX: usize = 6;
+/// A scenario takes up to 4 GiB of memory.
+const SIDE_BY_SIDE_MAX: usize = 4;
 
 type Build = fn() -> Result<()>;
-type Queue = Mutex<VecDeque<(String, Command)>>;
 
 /// The scenarios that need a further build, by the start of their names.
 const BUILDS: [(&str, Build); 5] = [
@@ -27,31 +25,17 @@ const BUILDS: [(&str, Build); 5] = [
     ("install_previous", || {
         previous::program(previous::BEFORE_INSTALLER, "quelead", Profile::Fast).map(drop)
     }),
-    ("minimal", || run::build_minimal(Platform::HOST, "release", &[]).map(drop)),
+    ("minimal", || minimal_agent().map(drop)),
     ("arm64", || arm64::programs("release").map(drop)),
 ];
 
-/// Scenarios that run side by side: one heavy one at a time, and light ones on the other cores.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Group<'a> {
-    heavy: Vec<&'a str>,
-    light: Vec<&'a str>,
-}
-
-/// Sorts the lines of the harness's `--list`. The second group needs further builds.
-fn groups<'a>(list: &'a str, is_wanted: &dyn Fn(&str) -> bool) -> [Group<'a>; 2] {
-    let mut groups = <[Group<'_>; 2]>::default();
-    for line in list.lines() {
-        let name = line.split(' ').next().unwrap_or_default();
-        let group = &mut groups[usize::from(BUILDS.iter().any(|it| name.starts_with(it.0)))];
-        match line.rsplit(' ').next() {
-            _ if !is_wanted(name) => {}
-            Some("[benchmark]" | "[endurance]") => {}
-            Some("[light]") => group.light.push(name),
-            _ => group.heavy.push(name),
-        }
-    }
-    groups
+/// The names in the harness's `--list` that a tier runs. Those that need further builds are last.
+fn order<'a>(list: &'a str, is_wanted: &dyn Fn(&str) -> bool) -> Vec<&'a str> {
+    let is_long = |line: &str| line.ends_with("[benchmark]") || line.ends_with("[endurance]");
+    let names = list.lines().filter(|line| !is_long(line)).filter_map(|it| it.split(' ').next());
+    let mut names = Vec::from_iter(names.filter(|name| is_wanted(name)));
+    names.sort_by_key(|name| BUILDS.iter().any(|(start, _)| name.starts_with(start)));
+    names
 }
 
 /// Runs the short set with the tests' build, or the full tier with release binaries.
@@ -59,26 +43,18 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
     let smoke = run.tier == Tier::Default;
     let mut list = Command::new(run::build_tests()?.dir.join("qemu-tests"));
     let list = run::output(list.arg("--list").args(smoke.then_some("--smoke")))?;
-    let [first, later] = groups(&list, &|name| run.wants(name));
-    let queue = |names: &[&str]| {
-        let command = |name: &&str| {
-            let profile = if smoke { "dev" } else { "release" }.into();
-            let names = vec![(*name).into()];
-            let mut command = harness(&Options { names, profile, seed: 1, ..Options::default() })?;
-            command.arg("--no-skip");
-            anyhow::Ok(((*name).to_owned(), command))
-        };
-        anyhow::Ok(Queue::new(names.iter().map(command).collect::<Result<_>>()?))
+    let names = order(&list, &|name| run.wants(name));
+    let command = |name: &str| {
+        let profile = if smoke { "dev" } else { "release" }.into();
+        harness(&Options { names: vec![name.into()], profile, seed: 1, ..Options::default() })
     };
-    // The commands come first, because cargo would make them wait for the other builds.
-    let (heavy, light) = (queue(&first.heavy)?, queue(&first.light)?);
-    let is_needed = |start| later.heavy.iter().chain(&later.light).any(|it| it.starts_with(start));
-    let builds = BUILDS.iter().filter(|(start, _)| is_needed(*start));
+    // This builds what all scenarios need, which cargo would make wait for the further builds.
+    names.first().copied().map(command).transpose()?;
+    let builds = BUILDS.iter().filter(|(start, _)| names.iter().any(|it| it.starts_with(start)));
     thread::scope(|scope| {
         scope.spawn(|| build_when_idle(builds.map(|(_, build)| *build)));
-        side_by_side(run, &heavy, &light)
-    })?;
-    side_by_side(run, &queue(&later.heavy)?, &queue(&later.light)?)
+        side_by_side(run, &names, &command)
+    })
 }
 
 /// A failure is left to the scenario that needs the build, which repeats it.
@@ -90,24 +66,26 @@ fn build_when_idle(builds: impl Iterator<Item = Build>) {
     }
 }
 
-/// Runs one command on each core, and prints the output of each when it has ended.
-fn side_by_side(run: &mut Run, heavy: &Queue, light: &Queue) -> Result<()> {
-    let take = |queue: &Queue| queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-    let finish = |mut command: Command| {
-        let output = command.output()?;
+/// Runs one scenario for each core, and prints the output of each when it has ended.
+fn side_by_side(
+    run: &mut Run,
+    names: &[&str],
+    command: &(dyn Fn(&str) -> Result<Command> + Sync),
+) -> Result<()> {
+    let finish = |name: &str| {
+        let output = command(name)?.arg("--no-skip").output()?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         ensure!(output.status.success(), "{text}");
         Ok(text)
     };
     let cores = thread::available_parallelism()?.get().min(SIDE_BY_SIDE_MAX);
-    let (sender, results) = mpsc::channel();
+    let (next, (sender, results)) = (&AtomicUsize::new(0), mpsc::channel());
     thread::scope(|scope| {
-        for (core, sender) in vec![sender; cores].into_iter().enumerate() {
-            let next = move || (core == 0).then(|| take(heavy)).flatten().or_else(|| take(light));
+        for sender in vec![sender; cores] {
             scope.spawn(move || {
-                while let Some((name, command)) = next() {
+                while let Some(name) = names.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let start = Instant::now();
-                    if sender.send((name, finish(command), start.elapsed())).is_err() {
+                    if sender.send((name, finish(name), start.elapsed())).is_err() {
                         break;
                     }
                 }
@@ -115,7 +93,7 @@ fn side_by_side(run: &mut Run, heavy: &Queue, light: &Queue) -> Result<()> {
         }
         let mut results = results.into_iter();
         results.try_for_each(|(name, text, took)| {
-            run.record(&name, text.map(|it| print!("{it}")), took)
+            run.record(name, text.map(|it| print!("{it}")), took)
         })
     })
 }
@@ -125,13 +103,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tier_leaves_out_long_runs_and_waits_for_builds() {
-        let list = "arm64_flock  x\nboot  x [smoke]\nchaos  x [endurance]\ndisk  x [light]\n\
-                    done  x\nminimal_node  x [light]\nspeed  x [benchmark]";
-        let expected = [
-            Group { heavy: vec!["boot"], light: vec!["disk"] },
-            Group { heavy: vec!["arm64_flock"], light: vec!["minimal_node"] },
-        ];
-        assert_eq!(groups(list, &|name| name != "done"), expected);
+    fn a_tier_leaves_out_long_runs_and_ends_with_those_that_need_builds() {
+        let list = "arm64_flock  x\nboot  x [smoke]\nchaos  x [endurance]\nminimal_node  x\n\
+                    done  x\ndisk  x\nspeed  x [benchmark]";
+        let expected = ["boot", "disk", "arm64_flock", "minimal_node"];
+        assert_eq!(order(list, &|name| name != "done"), expected);
     }
 }
