@@ -2,7 +2,7 @@
 
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
+use std::sync::{OnceLock, mpsc};
 use std::thread;
 use std::time::Instant;
 
@@ -29,12 +29,16 @@ const BUILDS: [(&str, Build); 5] = [
     ("arm64", || arm64::programs("release").map(drop)),
 ];
 
+fn needs_build(name: &str) -> bool {
+    BUILDS.iter().any(|(start, _)| name.starts_with(start))
+}
+
 /// The names in the harness's `--list` that a tier runs. Those that need further builds are last.
 fn order<'a>(list: &'a str, is_wanted: &dyn Fn(&str) -> bool) -> Vec<&'a str> {
     let is_long = |line: &str| line.ends_with("[benchmark]") || line.ends_with("[endurance]");
     let names = list.lines().filter(|line| !is_long(line)).filter_map(|it| it.split(' ').next());
     let mut names = Vec::from_iter(names.filter(|name| is_wanted(name)));
-    names.sort_by_key(|name| BUILDS.iter().any(|(start, _)| name.starts_with(start)));
+    names.sort_by_key(|name| needs_build(name));
     names
 }
 
@@ -51,9 +55,16 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
     // This builds what all scenarios need, which cargo would make wait for the further builds.
     names.first().copied().map(command).transpose()?;
     let builds = BUILDS.iter().filter(|(start, _)| names.iter().any(|it| it.starts_with(start)));
+    let built = OnceLock::new();
     thread::scope(|scope| {
-        scope.spawn(|| build_when_idle(builds.map(|(_, build)| *build)));
-        side_by_side(run, &names, &command)
+        scope.spawn(|| built.get_or_init(|| build_when_idle(builds.map(|(_, build)| *build))));
+        side_by_side(run, &names, &|name| {
+            // A scenario builds a release that it lacks, in the same directory as that thread.
+            if needs_build(name) {
+                built.wait();
+            }
+            command(name)
+        })
     })
 }
 
