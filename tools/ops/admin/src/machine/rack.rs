@@ -1,7 +1,7 @@
 //! Reads `rack.toml`, and gives it to running nodes.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use client::types::{Node, RackFile};
@@ -9,6 +9,7 @@ use client::{ErrorCode, full, routes};
 use hyper::Method;
 use netboot::serve::Rack;
 use setup::order::RackOrder;
+use tokio::time::Instant;
 
 use crate::node::select;
 use ops_context::context::Context;
@@ -56,7 +57,8 @@ pub async fn apply(context: &Context, rack: &Rack) -> Result<Vec<String>> {
             continue;
         }
         let endpoint = context.reach(name).await?;
-        match endpoint.get::<RackFile>(&routes::rack()).await {
+        let route = routes::rack();
+        match retry_unreachable(|| endpoint.get::<RackFile>(&route)).await {
             Err(error) if error.code() == Some(ErrorCode::NoSuchRoute) => {
                 context.note(format!("{name} runs a build that takes no rack.toml; upgrade it"));
             }
@@ -105,6 +107,20 @@ async fn machines(context: &Context) -> Result<Vec<Node>> {
     }
 }
 
+/// A node whose link has just been reset still counts as alive, and so do its peers.
+async fn retry_unreachable<T, F: Future<Output = Result<T, client::Error>>>(
+    mut request: impl FnMut() -> F,
+) -> Result<T, client::Error> {
+    let start = Instant::now();
+    loop {
+        match request().await {
+            Err(client::Error::Unreachable { .. }) if start.elapsed() < RETURN_TIMEOUT => {}
+            result => return result,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Waits for the end of a node's trial of its network, and fails if it has reverted.
 async fn await_network(context: &Context, name: &str, mut state: RackFile) -> Result<()> {
     if state.network_pending {
@@ -127,4 +143,26 @@ async fn await_network(context: &Context, name: &str, mut state: RackFile) -> Re
         bail!("{}; correct the file and apply it again", state.network_error);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a request succeeds that gives this error for `outage_s`, and when it ends.
+    async fn outcome(outage_s: u64, error: fn() -> client::Error) -> (bool, u64) {
+        let start = Instant::now();
+        let seconds = || start.elapsed().as_secs();
+        let request = async || if seconds() < outage_s { Err(error()) } else { Ok(()) };
+        (retry_unreachable(request).await.is_ok(), seconds())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_unreachable_node_gets_time_to_return() {
+        let no_route = || client::Error::Unreachable { endpoint: "n2".into(), reason: "x".into() };
+        assert_eq!(outcome(3, no_route).await, (true, 3));
+        assert_eq!(outcome(60, no_route).await, (false, 20));
+        let refusal = || client::Error::refused(ErrorCode::NoSuchRoute, "x");
+        assert_eq!(outcome(3, refusal).await, (false, 0));
+    }
 }
