@@ -55,9 +55,11 @@ impl Files<'_> {
         self.trial().is_some_and(|text| read(&self.run.join(APPLIED_FILE)) != Some(text))
     }
 
-    /// Whether these settings have neither passed nor failed a trial.
+    /// Whether these settings have neither passed nor failed a trial. netd ends a trial before it
+    /// writes the reason, and an end without a reason would look like a success.
     pub(crate) fn is_pending(&self, wanted: &str) -> bool {
-        self.trial().is_some() || !self.is_current(wanted) && !self.has_failed(wanted)
+        let is_refused = || self.has_failed(wanted) && !self.error().is_empty();
+        self.trial().is_some() || !self.is_current(wanted) && !is_refused()
     }
 
     /// Why the newest settings are not in effect; empty if they are.
@@ -207,4 +209,20 @@ async fn connect(own: IpAddr, peer: SocketAddr) -> std::io::Result<()> {
     }?;
     socket.bind((own, 0).into())?;
     socket.connect(peer).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_trial_is_pending_until_its_reason_is_written() {
+        let dir = scratch::temp_dir("trial");
+        let files = Files { dir: &dir, run: &dir };
+        std::fs::write(dir.join(FAILED_FILE), "new").unwrap();
+        assert!(files.is_pending("new"));
+        std::fs::write(dir.join(ERROR_FILE), "cannot set rings.rx").unwrap();
+        assert!(!files.is_pending("new"));
+        std::fs::remove_dir_all(dir).unwrap();
+    }
 }
