@@ -63,20 +63,19 @@ impl Evictions {
             return;
         }
         if now_us >= self.memory_due_us
+            && usage::unlimited_containers(pods, cluster).next().is_some()
             && let (free_bytes, reserve_bytes) = host::available_and_reserve_bytes()
             // The reserve is also for the node's own processes.
             && let Some(lacking_bytes) = lacking_bytes(free_bytes, reserve_bytes / 2)
         {
-            let all =
-                usage::unlimited_containers(pods, cluster).into_iter().map(|(claim, dirs)| {
-                    let used_bytes =
-                        dirs.iter().filter_map(|(_, dir)| cgroup::working_set(dir)).sum();
-                    Candidate {
-                        used_bytes,
-                        excess_bytes: used_bytes,
-                        ..candidate(claim, pods, cluster)
-                    }
-                });
+            let all = usage::unlimited_containers(pods, cluster).map(|(claim, dirs)| {
+                let used_bytes = dirs.iter().filter_map(|(_, dir)| cgroup::working_set(dir)).sum();
+                Candidate {
+                    used_bytes,
+                    excess_bytes: used_bytes,
+                    ..candidate(claim, pods, cluster)
+                }
+            });
             let victims = victims(all.collect(), lacking_bytes);
             self.memory_due_us = now_us + if victims.is_empty() { REST_US } else { 0 };
             self.evict(now_us, victims, "memory", pods, out);

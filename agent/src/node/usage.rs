@@ -87,7 +87,7 @@ impl Usage {
         let dirs = if now_us < self.memory_due_us {
             Vec::new()
         } else {
-            unlimited_containers(pods, cluster)
+            unlimited_containers(pods, cluster).collect()
         };
         if dirs.is_empty() {
             return;
@@ -112,18 +112,17 @@ impl Usage {
 pub(super) fn unlimited_containers(
     pods: &LocalPods,
     cluster: &Cluster,
-) -> Vec<(String, Vec<(String, PathBuf)>)> {
+) -> impl Iterator<Item = (String, Vec<(String, PathBuf)>)> {
     let running = pods.iter().filter(|(_, local)| local.has_shim());
-    let of_pod = running.filter_map(|(claim, local)| {
+    running.filter_map(|(claim, local)| {
         let record = local.record();
         let spec = cluster.sched.spec_of(&record.namespace, &record.app);
         let free = spec.into_iter().flat_map(|spec| &spec.containers);
-        let free = free.filter(|container| container.memory_bytes.is_none());
+        let mut free = free.filter(|container| container.memory_bytes.is_none()).peekable();
+        free.peek()?;
         let dir = pods.host.pod_cgroup(claim)?;
-        let cgroups: Vec<_> = free.map(|c| (c.name.clone(), dir.join(&c.name))).collect();
-        Some((claim.clone(), cgroups))
-    });
-    of_pod.filter(|(_, containers)| !containers.is_empty()).collect()
+        Some((claim.clone(), free.map(|c| (c.name.clone(), dir.join(&c.name))).collect()))
+    })
 }
 
 /// A pod without measurements keeps counting with its initial estimate.

@@ -1,5 +1,7 @@
 //! Facts about this machine and process: CPUs, memory, kernel version and clocks.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::Path;
 use std::time::Instant;
 
@@ -48,14 +50,20 @@ pub fn cpu_milli() -> u64 {
 
 /// The machine's memory in bytes; 0 if unknown.
 pub fn total_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    field_kib(&text, "MemTotal:").unwrap_or(0) << 10
+    field_kib(&meminfo(), "MemTotal:").unwrap_or(0) << 10
+}
+
+/// The file reports no size, so `read_to_string` would take eight calls for it.
+fn meminfo() -> String {
+    let mut text = [0; 4_096];
+    let length = File::open("/proc/meminfo").and_then(|mut file| file.read(&mut text));
+    String::from_utf8_lossy(&text[..length.unwrap_or(0)]).into_owned()
 }
 
 /// The bytes that programs can still allocate, swap included, and the bytes that a new node keeps
 /// from its pods. Both are 0 if unknown.
 pub fn available_and_reserve_bytes() -> (u64, u64) {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let text = meminfo();
     let [total, available, swap] = ["MemTotal:", "MemAvailable:", "SwapFree:"]
         .map(|it| field_kib(&text, it).unwrap_or(0) << 10);
     (available + swap, total - less_reserve(0, total, true).1)
