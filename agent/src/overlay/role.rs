@@ -69,7 +69,8 @@ pub(crate) fn announce_agent(run: &Path) {
 }
 
 /// Notices the start of an agent of release 0.5, which needs the overlay's port and `mesh0`. Every
-/// agent first opens the record of crashes, but only later ones have locked the run directory.
+/// agent first allocates the record of crashes, but only later ones have locked the run directory.
+/// The running agent only reads that file, which does not wake this process.
 struct OlderAgents {
     events: std::os::fd::OwnedFd,
     run: File,
@@ -78,7 +79,8 @@ struct OlderAgents {
 impl OlderAgents {
     fn watch(run: &Path) -> io::Result<Self> {
         let events = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
-        inotify::add_watch(&events, run.join(containers::crash::NAME), inotify::WatchFlags::OPEN)?;
+        let crashes = run.join(containers::crash::NAME);
+        inotify::add_watch(&events, crashes, inotify::WatchFlags::MODIFY)?;
         Ok(Self { events, run: File::open(run)? })
     }
 
@@ -107,12 +109,16 @@ mod tests {
     #[test]
     fn only_an_agent_without_the_lock_makes_it_exit() {
         let run = scratch::temp_dir("overlay-role");
-        let (run, start) =
-            (run.as_path(), |run: &Path| File::create(run.join(containers::crash::NAME)));
+        let run = run.as_path();
+        let start = |run: &Path| {
+            let mut options = File::options();
+            let file = options.append(true).create(true).open(run.join(containers::crash::NAME))?;
+            io::Result::Ok(rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, 1)?)
+        };
         start(run).unwrap();
         let older = OlderAgents::watch(run).unwrap();
         let is_woken = || rustix::io::ioctl_fionread(&older.events).unwrap() > 0;
-        assert!(!is_woken());
+        assert!(containers::crash::recorded(run).is_empty() && !is_woken());
         start(run).unwrap();
         assert!(is_woken() && older.has_started() && !is_woken());
         older.run.unlock().unwrap();
