@@ -25,6 +25,7 @@ use crate::sys;
 pub use addr::HOST_INTERFACE;
 pub use host_network::{CheckResult, HostNetwork};
 pub use lan::{LanConfig, add_lan};
+pub use notices::Notices;
 pub(crate) use queues::queues;
 pub use trial::Neighbour;
 

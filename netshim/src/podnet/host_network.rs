@@ -1,7 +1,7 @@
 //! Maintains the host's side of the pod network, and repairs it when another program changes it.
 //!
 //! ```text
-//! netlink notification, or every 2 s ─▶ check firewall, forwarding, mesh0 ─▶ repair, report
+//! netlink notification, or every 4 s ─▶ check firewall, forwarding, mesh0 ─▶ repair, report
 //!                                                                              │ rejected
 //!                                                                              ▼
 //!                                       mesh0 is down: pods reach neither the host nor outside
@@ -220,7 +220,7 @@ impl HostNetwork {
     /// Runs a check on every change notification until the network is released. Noteworthy results
     /// go to `report`, which can return `false` to stop.
     pub fn watch(&self, mut report: impl FnMut(CheckResult) -> bool) {
-        let (mut notices, mut pause) = (Notices::open(), RETRY_FIRST);
+        let (mut notices, mut pause) = (Notices::of_host_network(), RETRY_FIRST);
         // The caller of `set_up` knows of its failure, and waits to hear of the repair.
         let mut told = self.state().closed.clone();
         let mut policy = ForwardPolicy::default();

@@ -16,12 +16,14 @@ const NFTABLES: libc::c_int = 7;
 /// RTNLGRP_LINK, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_IFADDR and
 /// RTNLGRP_IPV4_NETCONF of linux/rtnetlink.h. Not routes: a router changes thousands a second.
 const LINKS: [libc::c_int; 5] = [1, 5, 8, 9, 24];
+/// RTNLGRP_IPV4_IFADDR and RTNLGRP_IPV6_IFADDR.
+const ADDRESSES: [libc::c_int; 2] = [5, 9];
 /// A notice that a transaction of nf_tables is done: NFNL_SUBSYS_NFTABLES and NFT_MSG_NEWGEN.
 const COMMITTED: u16 = 10 << 8 | 15;
 const NOTICE_MAX_BYTES: usize = 64 * 1024;
 
 /// Sockets of the calling thread's network namespace.
-pub(super) struct Notices {
+pub struct Notices {
     /// `None` if notifications are unavailable; waits then only time out.
     poll: Option<Poll>,
     sockets: Vec<File>,
@@ -29,11 +31,19 @@ pub(super) struct Notices {
 }
 
 impl Notices {
-    pub(super) fn open() -> Self {
+    pub(super) fn of_host_network() -> Self {
+        Self::open(&[(libc::NETLINK_NETFILTER, &[NFTABLES]), (libc::NETLINK_ROUTE, &LINKS)])
+    }
+
+    /// Only those of addresses that come or go.
+    #[must_use]
+    pub fn of_addresses() -> Self {
+        Self::open(&[(libc::NETLINK_ROUTE, &ADDRESSES)])
+    }
+
+    fn open(families: &[(libc::c_int, &[libc::c_int])]) -> Self {
         let mut notices = Self { poll: Poll::new().ok(), sockets: Vec::new(), buffer: Vec::new() };
-        for (family, groups) in
-            [(libc::NETLINK_NETFILTER, &[NFTABLES][..]), (libc::NETLINK_ROUTE, &LINKS)]
-        {
+        for &(family, groups) in families {
             if let Some(socket) = notices.subscribe(family, groups) {
                 notices.sockets.push(socket);
             }
@@ -51,7 +61,7 @@ impl Notices {
 
     /// Waits for a notification or the timeout. Returns the program that last changed a firewall,
     /// such as `nft (PID 812)`.
-    pub(super) fn wait(&mut self, at_most: Duration) -> Option<String> {
+    pub fn wait(&mut self, at_most: Duration) -> Option<String> {
         match &mut self.poll {
             // A signal ends it early, which does no harm.
             Some(poll) => drop(poll.poll(&mut Events::with_capacity(4), Some(at_most))),

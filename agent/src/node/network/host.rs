@@ -9,7 +9,7 @@ use compact::BTreeSet;
 use crossbeam_channel::{Receiver, bounded};
 use events::{Condition, ConditionReason, Event};
 use netshim::addr::Prefix4;
-use netshim::podnet::{CheckResult, HostNetwork};
+use netshim::podnet::{CheckResult, HostNetwork, Notices};
 
 use super::Network;
 use crate::node::Outbox;
@@ -18,8 +18,9 @@ use crate::node::outbox::Effect;
 /// Reports queued for the core thread; beyond that the watching thread waits.
 const REPORTS_MAX: usize = 16;
 const STACK_BYTES: usize = 1 << 20;
-/// The interval at which the machine's addresses are read.
-const ADDRESSES_INTERVAL: Duration = Duration::from_secs(5);
+/// The machine's addresses are read after each change, but neither more nor less often than this.
+const ADDRESSES_PAUSE: Duration = Duration::from_secs(1);
+const ADDRESSES_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Addresses in a node's record.
 const ADDRESSES_MAX: usize = 32;
 
@@ -61,14 +62,17 @@ impl Addresses {
     /// Starts a thread that reads them until this is dropped. Reading waits for the kernel's RTNL
     /// lock, which takes seconds while many pods start; the core thread would miss its probes.
     pub(super) fn watch() -> std::io::Result<Self> {
+        // Before the first reading, so that no change falls in between.
+        let mut notices = Notices::of_addresses();
         let addresses = Self { all: read_addresses(), latest: Arc::default() };
         let latest = Arc::downgrade(&addresses.latest);
         let run = move || {
             loop {
-                thread::sleep(ADDRESSES_INTERVAL);
+                notices.wait(ADDRESSES_WAIT_MAX);
                 let Some(latest) = latest.upgrade() else { return };
                 let all = read_addresses();
                 *latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(all);
+                thread::sleep(ADDRESSES_PAUSE);
             }
         };
         thread::Builder::new().name("addresses".into()).stack_size(STACK_BYTES).spawn(run)?;
@@ -152,5 +156,26 @@ impl Network {
             }
         }
         out.republish();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_that_comes_or_goes_is_noticed() {
+        skip::unless_root();
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        let mut addresses = Addresses::watch().unwrap();
+        for (change, counts) in
+            [("add 192.0.2.1", (1, 0)), ("add fd00::1", (1, 1)), ("del 192.0.2.1/32", (0, 1))]
+        {
+            let mut ip = std::process::Command::new("ip");
+            ip.arg("address").args(change.split(' ')).args(["dev", "lo"]);
+            assert!(ip.status().unwrap().success());
+            scratch::eventually(change, || addresses.refresh());
+            assert_eq!((addresses.all.0.len(), addresses.all.1.len()), counts);
+        }
     }
 }
