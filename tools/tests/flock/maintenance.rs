@@ -116,7 +116,8 @@ fn a_rack_is_drained_and_powered_off_through_one_of_its_nodes() {
     let said = flock.line("--node n1 node poweroff -l rack=r1 --for 1h --wait");
     assert_eq!(said, "node n1 is off (left)\nnode n4 is off (left)\n");
     for name in ["n1", "n4"] {
-        assert_ne!(node(&flock, name)["away_until_ms"], 0);
+        // A node that has left or is starting has power, but its agent does not answer.
+        assert_ne!(flock.json(&["--node", "n2", "node", "inspect", name])["away_until_ms"], 0);
         eventually("it starts", || flock.say(&["dev", "start", name]).code == 0);
     }
     eventually("the rack is back", || {
