@@ -182,13 +182,24 @@ fn common_docker_idioms_work() {
     }
 }
 
+/// About one in five is asked for before the other node has reported its phase.
+#[test]
+fn a_new_cron_app_tells_its_next_run_whichever_node_coordinates_it() {
+    let flock = flock("next-run", 2);
+    let yearly = "kind = \"cron\"\nschedule = \"0 0 1 1 *\"";
+    for number in 0..20 {
+        let said = flock.run(&spec(&format!("c{number}"), "true", yearly, ""), &[]);
+        assert!(said.code == 0 && said.err.contains("runs next at"), "{said:?}");
+    }
+}
+
 #[test]
 fn jobs_and_cron_apps_run_and_retry() {
     let flock = flock("work", 2);
     let cron = "kind = \"cron\"\nschedule = \"* * * * *\"\nzone = \"Europe/Berlin\"";
     let said = flock.run(&spec("tick", "echo minute $QUELEA_SLOT", cron, ""), &[]);
     assert!(said.code == 0 && said.err.contains("runs next at"), "{said:?}");
-    assert!(flock.ok(&["ps", "tick"]).contains("next 2"));
+    eventually("its next run is listed", || flock.ok(&["ps", "tick"]).contains("next 2"));
     // Three parts, two at a time; each fails once and is tried again where it was.
     let script = "test -e /tmp/again || { touch /tmp/again; exit 1; }; echo part $QUELEA_SLOT";
     let job = "kind = \"job\"\ncompletions = 3\nparallelism = 2";

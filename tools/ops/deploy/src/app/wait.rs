@@ -265,8 +265,10 @@ impl Wait<'_> {
     ) -> Result<Option<Outcome>> {
         let name = self.name.clone();
         let ended = |outcome, reason| Some(Outcome { reason, ..Outcome::of(self.ours, outcome) });
-        // An active run keeps its version, so nothing waits for it.
-        if matches!(status.phase, AppPhase::Scheduled | AppPhase::Placing | AppPhase::Running)
+        // An active run keeps its version, so nothing waits for it. A new app has no phase until
+        // its coordinator has reported one.
+        if let AppPhase::Scheduled | AppPhase::Placing | AppPhase::Running | AppPhase::Other(_) =
+            status.phase
             && let Some(next) = &status.next_run
         {
             context.note(format!("{name}: runs next at {next}"));
