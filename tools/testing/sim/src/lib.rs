@@ -98,7 +98,7 @@ const fn racks(seed: u64) -> Regression {
 /// seed and n ([`world`]), so neither a new fault kind nor another datagram changes it. Seeds with
 /// 14 kinds predate that rule: their flocks, kinds and rates are the original ones, their schedules
 /// are not.
-pub const REGRESSIONS: [Regression; 67] = [
+pub const REGRESSIONS: [Regression; 68] = [
     drawn(8, 14),
     drawn(22, 14),
     drawn(50, 14),
@@ -193,6 +193,8 @@ pub const REGRESSIONS: [Regression; 67] = [
     lasting(600157),
     // A death report about a node that was reached only through others was never withdrawn.
     Regression { seed: 11295403463, kinds: 25, scenario: Options::translated },
+    // The check of an image's copies believed a node that had not heard of the name's move.
+    Regression { seed: 14573431099, kinds: 25, scenario: Options::releases },
     // Two drains moved volumes of one app to the same node, where only one replica could start.
     racks(21),
     racks(29),

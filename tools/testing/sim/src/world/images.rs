@@ -84,6 +84,8 @@ impl World {
         let left = self.holders(digest, &[node]);
         let losses = self.machines.iter().map(|m| &m.lost_images);
         let unnoticed = losses.filter(|(at, it)| self.now < at + NOTICE_US && it.contains(digest));
+        // The node may not have heard yet that the name has moved to another image.
+        let named = named && self.named.values().any(|it| it == digest);
         if named && left + unnoticed.count() < COPIES {
             let name = &self.machines[node].name;
             self.violate(format!("{name} let go of {digest}, which has a name and {left} copies"));
