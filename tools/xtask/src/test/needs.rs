@@ -108,7 +108,7 @@ fn packages(stage: &str, tier: Tier) -> Vec<Requirement<'static>> {
         "lint" => lint::PROGRAMS.to_vec(),
         "qemu" => qemu::packages(tier),
         "stacks" => vec![("mmdebstrap", "mmdebstrap")],
-        "dashboard" => dashboard::PROGRAMS.to_vec(),
+        "dashboard" => [dashboard::PROGRAMS, &[BUSYBOX]].concat(),
         "serve" => [dashboard::PROGRAMS, serve::PROGRAMS].concat(),
         _ => Vec::new(),
     }
