@@ -16,6 +16,9 @@ use crate::test::{Run, Tier};
 /// A scenario takes up to 4 GiB of memory.
 const SIDE_BY_SIDE_MAX: usize = 4;
 
+/// They fail if a machine misses probes, as emulated ones do beside another scenario.
+const ALONE: [&str; 2] = ["nfs_server_is_silent", "install_rack_runs_alone"];
+
 type Build = fn() -> Result<()>;
 
 /// The scenarios that need a further build, by the start of their names.
@@ -47,6 +50,9 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
     let smoke = run.tier == Tier::Default;
     let mut list = Command::new(run::build_tests()?.dir.join("qemu-tests"));
     let list = run::output(list.arg("--list").args(smoke.then_some("--smoke")))?;
+    for name in ALONE.iter().filter(|_| !smoke) {
+        ensure!(order(&list, &|it| it == *name).len() == 1, "ALONE: there is no scenario {name}");
+    }
     let names = order(&list, &|name| run.wants(name));
     let command = |name: &str| {
         let profile = if smoke { "dev" } else { "release" }.into();
@@ -55,10 +61,13 @@ pub(crate) fn stage(run: &mut Run) -> Result<()> {
     // This builds what all scenarios need, which cargo would make wait for the further builds.
     names.first().copied().map(command).transpose()?;
     let builds = BUILDS.iter().filter(|(start, _)| names.iter().any(|it| it.starts_with(start)));
+    let (alone, together): (Vec<_>, Vec<_>) = names.iter().partition(|name| ALONE.contains(name));
+    let cores = thread::available_parallelism()?.get().min(SIDE_BY_SIDE_MAX);
     let built = OnceLock::new();
     thread::scope(|scope| {
         scope.spawn(|| built.get_or_init(|| build_when_idle(builds.map(|(_, build)| *build))));
-        side_by_side(run, &names, &|name| {
+        side_by_side(run, &alone, 1, &command)?;
+        side_by_side(run, &together, cores, &|name| {
             // A scenario builds a release that it lacks, in the same directory as that thread.
             if needs_build(name) {
                 built.wait();
@@ -77,10 +86,11 @@ fn build_when_idle(builds: impl Iterator<Item = Build>) {
     }
 }
 
-/// Runs one scenario for each core, and prints the output of each when it has ended.
+/// Runs `at_once` scenarios at a time, and prints the output of each when it has ended.
 fn side_by_side(
     run: &mut Run,
     names: &[&str],
+    at_once: usize,
     command: &(dyn Fn(&str) -> Result<Command> + Sync),
 ) -> Result<()> {
     let finish = |name: &str| {
@@ -89,10 +99,9 @@ fn side_by_side(
         ensure!(output.status.success(), "{text}");
         Ok(text)
     };
-    let cores = thread::available_parallelism()?.get().min(SIDE_BY_SIDE_MAX);
     let (next, (sender, results)) = (&AtomicUsize::new(0), mpsc::channel());
     thread::scope(|scope| {
-        for sender in vec![sender; cores] {
+        for sender in vec![sender; at_once] {
             scope.spawn(move || {
                 while let Some(name) = names.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let start = Instant::now();
