@@ -220,6 +220,9 @@ fn install(servers: &Servers) -> Result<Vec<Figure>> {
     servers.local("quelea run hello --replicas 6 -p 80:8080 --detach")?;
     ALL.into_iter().try_for_each(wait_for_app)?;
     let figure = seconds("first_app", start.elapsed(), Some(20.0));
+    // A service's default is 100, and without any weight the file does not exist.
+    let weight = servers.on(0, "cat /sys/fs/cgroup/system.slice/quelea.service/cpu.weight")?;
+    ensure!(weight.trim() == "1000", "quelea.service has the CPU weight {weight}");
     servers.local("quelea run probe.toml")?;
     Ok(vec![figure])
 }
