@@ -6,6 +6,7 @@ extern crate skip;
 
 mod guards;
 mod http2;
+mod key_exchange;
 mod limits;
 mod neighbours;
 mod options;
