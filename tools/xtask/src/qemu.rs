@@ -196,7 +196,8 @@ pub(crate) fn qemu(options: &Options) -> Result<()> {
     if !options.list {
         run::install(&[PACKAGES, if options.smoke { &[] } else { MORE_PACKAGES }].concat())?;
         debian::prepare_for_guests()?;
-        if options.selects("backup_of") || options.selects("volume_operations") {
+        let with_s3 = ["backup_of", "volume_operations", "wrong_clock_destroys_nothing"];
+        if with_s3.into_iter().any(|name| options.selects(name)) {
             backups::install_with_s3_server()?;
         } else if options.selects("debian_backup") {
             backups::install_restic()?;
